@@ -1,11 +1,12 @@
-//! Embeds the commit of a release build, which `lictor version` prints and agents announce to each other. To build
-//! without git, set `LICTOR_REVISION`.
+//! Embeds the git commit in release builds. `lictor version` prints the commit, and agents announce it to each other.
+//! To build without git, set `LICTOR_REVISION`.
 
 use std::env;
 use std::path::Path;
 use std::process::Command;
 
-/// The sources of the binary, relative to this package. They are used only in a checkout of the repository.
+/// The paths that hold the binary's source code. They are relative to this package, and are used only when building
+/// from a repository checkout.
 const SOURCES: [&str; 7] =
     ["../../Cargo.toml", "../../Cargo.lock", "../../core", "../../http", "../../runtime", "../src", "src"];
 
@@ -20,21 +21,22 @@ fn main() {
         println!("cargo::rustc-env=LICTOR_REVISION={revision}");
         return;
     }
-    // The sources may be vendored in another project's repository.
+    // Ignore git if the sources are vendored in another project's repository.
     if git(&["rev-parse", "--show-prefix"]).as_deref() != Some("cli/agent/") {
         return;
     }
     let Some(commit) = git(&["rev-parse", "--short=7", "HEAD"]) else { return };
     let changed = git(&[&["status", "--porcelain", "--"], &SOURCES[..]].concat()).is_none_or(|files| !files.is_empty());
     println!("cargo::rustc-env=LICTOR_REVISION={commit}{}", if changed { "-dirty" } else { "" });
-    // Each commit and each checkout adds a line to this file.
+    // Git appends to this reflog on every commit and checkout. Cargo then sees the changed file and rebuilds the
+    // package.
     let log = git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|log| Path::new(log).exists());
     for path in SOURCES.into_iter().chain(log.as_deref()) {
         println!("cargo::rerun-if-changed={path}");
     }
 }
 
-/// Returns the commit that `cargo package` has recorded, or `None` if this is not a package.
+/// Returns the commit that `cargo package` recorded, or `None` if this is not a packaged crate.
 fn packaged_revision() -> Option<String> {
     let info = std::fs::read_to_string(".cargo_vcs_info.json").ok()?;
     let commit = info.split_once(r#""sha1": ""#)?.1.get(..7)?;

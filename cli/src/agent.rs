@@ -1,4 +1,5 @@
-//! `lictor agent`: connects the daemon of `lictor-agent` to this program's allocator.
+//! `lictor agent`: runs the daemon from the `lictor-agent` crate. This module also gives the daemon a function that
+//! releases the allocator's unused memory.
 
 use std::process::ExitCode;
 
@@ -6,22 +7,13 @@ use clap::{ArgMatches, Command};
 use lictor_agent::daemon;
 pub(crate) use lictor_agent::daemon::Args;
 
-/// Runs the agent. `matches` is the whole command line.
+/// Runs the agent. `matches` is the parsed form of the whole command line.
 pub(crate) fn run(args: Args, matches: &ArgMatches) -> ExitCode {
     let ignored = matches.subcommand_matches("agent").map(daemon::ignored_options).unwrap_or_default();
-    daemon::run(args, &ignored, release_memory)
+    daemon::run(args, &ignored, crate::allocator::release_memory)
 }
 
-/// Adds the options that are accepted and ignored to the command.
+/// Adds the Consul options that the agent accepts but ignores.
 pub(crate) fn with_ignored_options(command: Command) -> Command {
     daemon::with_ignored_options(command, |name| format!("-{name}"))
-}
-
-/// Makes mimalloc return unused memory to the operating system.
-fn release_memory() {
-    // SAFETY: the function takes no pointer, and any thread may call it at any time.
-    #[expect(unsafe_code, reason = "mimalloc has no safe wrapper for this function")]
-    unsafe {
-        libmimalloc_sys::mi_collect(false);
-    }
 }

@@ -1,4 +1,4 @@
-//! The lines of `lictor status` about scheduled snapshots and the audit log.
+//! Formats the part of `lictor status` that covers scheduled snapshots and the audit log.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -10,12 +10,12 @@ use serde_json::{Value, json};
 
 use crate::line::one_line;
 
-/// The state of the datacenter's scheduled snapshots, and of the audit log of the agent that was asked.
+/// The status of two background features: the datacenter's scheduled snapshots and the queried agent's audit log.
 #[derive(Debug, Default)]
 pub(crate) struct Background {
-    /// `None` if no server saves snapshots.
+    /// The status of scheduled snapshots, or `None` if no server saves them.
     snapshots: Option<Snapshots>,
-    /// `None` if the agent has no audit log, or the token may not read its statistics.
+    /// The status of the audit log. This is `None` if the log is disabled or the token may not read its statistics.
     audit: Option<Audit>,
 }
 
@@ -24,7 +24,7 @@ struct Snapshots {
     /// The age of the newest snapshot, and the server that has it.
     newest: Option<(Duration, String)>,
     interval: Duration,
-    /// The servers that are failing, each with the cause.
+    /// The servers on which snapshots are failing, as `(name, cause)` pairs.
     failures: Vec<(String, String)>,
 }
 
@@ -35,7 +35,7 @@ struct Audit {
 }
 
 impl Background {
-    /// Reads the reports in the members' tags, and the agent's statistics.
+    /// Builds the status from two sources: the backup reports in the members' tags, and the agent's statistics.
     pub(crate) fn of(members: &[Member], agent: &AgentInfo) -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let lost = agent.stat("audit", "lost").and_then(|lost| lost.parse().ok());
@@ -43,13 +43,14 @@ impl Background {
         Self { snapshots: Snapshots::of(members, now), audit }
     }
 
-    /// Returns the lines for the screen.
+    /// Returns the status as human-readable lines.
     pub(crate) fn lines(&self) -> String {
         let mut lines = self.snapshots.as_ref().map(Snapshots::lines).unwrap_or_default();
         if let Some(Audit { lost, failure }) = &self.audit {
             lines.extend(failure.iter().map(|cause| format!("This agent's audit log is failing: {cause}")));
             lines.extend(
-                (*lost > 0).then(|| format!("This agent's audit log has lost records since it started: {lost}")),
+                (*lost > 0)
+                    .then(|| format!("Number of records that this agent's audit log has lost since startup: {lost}")),
             );
         }
         lines.iter().map(|line| format!("{}\n", one_line(line))).collect()

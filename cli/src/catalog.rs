@@ -1,4 +1,4 @@
-//! `lictor catalog`: datacenters, nodes and services of the cluster.
+//! `lictor catalog`: lists the datacenters, nodes and services of the cluster.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -14,7 +14,7 @@ use crate::hint;
 use crate::line::one_line;
 use crate::table::table;
 
-/// Length of a node ID in a table.
+/// The number of characters of a node ID that the default table shows.
 const SHORT_ID: usize = 8;
 
 /// Lists datacenters, nodes and services
@@ -114,7 +114,7 @@ pub(crate) fn run(args: Args) -> ExitCode {
 }
 
 fn datacenters(args: Datacenters) -> Result<(), CommandError> {
-    let names = ask(args.client, "listing datacenters", |api| api.catalog().datacenters())?;
+    let names = run_query(args.client, "listing datacenters", |api| api.catalog().datacenters())?;
     args.format.print(&names, |names| lines(names.iter()));
     Ok(())
 }
@@ -126,14 +126,14 @@ fn lines<'n>(names: impl Iterator<Item = &'n String>) -> String {
 fn nodes(args: Nodes) -> Result<(), CommandError> {
     let (meta, doing) = (metas(&args.node_meta)?, "listing nodes");
     let mut nodes = if args.service.is_empty() {
-        ask(args.client, doing, |api| narrowed(api.catalog().nodes(), &meta, &args.near, &args.filter))?
+        run_query(args.client, doing, |api| with_filters(api.catalog().nodes(), &meta, &args.near, &args.filter))?
     } else {
-        let instances = ask(args.client, doing, |api| {
-            narrowed(api.catalog().service(&args.service), &meta, &args.near, &args.filter)
+        let instances = run_query(args.client, doing, |api| {
+            with_filters(api.catalog().service(&args.service), &meta, &args.near, &args.filter)
         })?;
         instances.into_iter().map(node_of).collect()
     };
-    // A node with several instances of a service is listed once.
+    // List a node only once, even if it runs several instances of the service.
     nodes.dedup_by(|a, b| a.node == b.node);
     args.format.print(&nodes, |nodes| node_table(nodes, args.detailed));
     report_no_match("nodes", nodes.is_empty());
@@ -174,9 +174,11 @@ fn services(args: Services) -> Result<(), CommandError> {
     let meta = metas(&args.node_meta)?;
     let doing = "listing services";
     let services: BTreeMap<String, Vec<String>> = if args.node.is_empty() {
-        ask(args.client, doing, |api| narrowed(api.catalog().services(), &meta, "", ""))?.into_iter().collect()
+        run_query(args.client, doing, |api| with_filters(api.catalog().services(), &meta, "", ""))?
+            .into_iter()
+            .collect()
     } else {
-        let node = ask(args.client, doing, |api| narrowed(api.catalog().node(&args.node), &meta, "", ""))?;
+        let node = run_query(args.client, doing, |api| with_filters(api.catalog().node(&args.node), &meta, "", ""))?;
         merged(node.unwrap_or_default().services.into_values().map(|service| (service.service, service.tags)))
     };
     args.format.print(&services, |services| match args.tags {
@@ -187,7 +189,7 @@ fn services(args: Services) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Merges the instances of each service and their tags.
+/// Groups service instances by name and merges their tags.
 fn merged(named: impl Iterator<Item = (String, Vec<String>)>) -> BTreeMap<String, Vec<String>> {
     let mut all = BTreeMap::<String, std::collections::BTreeSet<String>>::new();
     for (name, tags) in named {
@@ -196,7 +198,7 @@ fn merged(named: impl Iterator<Item = (String, Vec<String>)>) -> BTreeMap<String
     all.into_iter().map(|(name, tags)| (name, tags.into_iter().collect())).collect()
 }
 
-/// Reports an empty result, which is not an error, on standard error.
+/// Prints a note on standard error if the result is empty. An empty result is not an error.
 fn report_no_match(what: &str, is_empty: bool) {
     if is_empty {
         complain!("No {what} match the given query - try expanding your search.");
@@ -210,15 +212,16 @@ fn metas(given: &[String]) -> Result<Vec<(&str, &str)>, CommandError> {
     given.iter().map(|text| text.split_once('=').ok_or_else(|| wrong(text))).collect()
 }
 
-/// Adds the node metadata and, unless they are empty, the node to sort by and the filter expression.
-fn narrowed<T>(query: Query<T>, meta: &[(&str, &str)], near: &str, filter: &str) -> Query<T> {
+/// Adds three parameters to `query`: the node metadata, the `near` node for sorting, and the filter expression. Omits
+/// `near` and `filter` if they are empty.
+fn with_filters<T>(query: Query<T>, meta: &[(&str, &str)], near: &str, filter: &str) -> Query<T> {
     let query = meta.iter().fold(query, |query, (key, value)| query.node_meta(key, value));
     let query = if filter.is_empty() { query } else { query.filter(filter) };
     if near.is_empty() { query } else { query.near(near) }
 }
 
-/// Connects and runs one query. `doing` describes it in the error.
-fn ask<T: 'static>(
+/// Connects to the agent and runs one query. `doing` describes the query in error messages.
+fn run_query<T: 'static>(
     options: Options,
     doing: &str,
     query: impl FnOnce(&api_client::Client) -> Query<T>,
@@ -238,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_are_rows() {
+    fn nodes_are_formatted_as_rows() {
         let node = json!({ "Node": "a", "ID": "adf4238a-882b", "Address": "10.0.0.1", "Datacenter": "dc1",
             "TaggedAddresses": { "wan": "1.2.3.4", "lan": "10.0.0.1" }, "Meta": { "rack": "a7" } });
         let node = from_value(node).unwrap();

@@ -1,5 +1,5 @@
-//! The commands' client: it configures [`api_client`] from options and the environment, runs its requests to completion,
-//! and words errors as Consul's commands do.
+//! The HTTP client that the commands use. It configures [`api_client`] from options and environment variables, runs
+//! requests to completion, and formats errors like Consul's commands.
 
 mod connection;
 mod error;
@@ -29,25 +29,25 @@ use transport::CommandTransport;
 /// The default address of the agent.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:8500";
 /// The maximum size of a token file, in bytes.
-const LONGEST_TOKEN: u64 = 1 << 20;
+const MAX_TOKEN_FILE_BYTES: u64 = 1 << 20;
 /// The size of the chunks in which a file is uploaded.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// The address and credentials for requests to an agent. Each request has its own connection and no timeout.
+/// A client for an agent's HTTP API. Each request uses a new connection and has no timeout.
 #[derive(Debug)]
 pub struct Client {
     api: api_client::Client,
     transport: CommandTransport,
 }
 
-/// Response of an agent.
+/// A response from an agent.
 #[derive(Debug)]
 pub struct Answer {
-    /// Status code.
+    /// The HTTP status code.
     pub status: StatusCode,
-    /// Value of `X-Consul-Index`.
+    /// The value of the `X-Consul-Index` header.
     pub index: Option<u64>,
-    /// Body; empty if it was written elsewhere.
+    /// The response body. It is empty if the body was streamed to a writer.
     pub body: Bytes,
 }
 
@@ -61,8 +61,8 @@ impl Answer {
         Err(Error::Status { status: self.status, text })
     }
 
-    /// Returns the body if the status is 200, and `None` if it is 404. Other errors contain the status alone, as in
-    /// Consul's client for reads, unless they say what is wrong with the request.
+    /// Returns the body if the status is 200, or `None` if it is 404. Any other status is an error. As in Consul's
+    /// client for reads, the error includes the response text only if that text explains why the request is invalid.
     pub fn found(self) -> Result<Option<Bytes>, Error> {
         if self.status == StatusCode::NOT_FOUND { Ok(None) } else { self.ok().map(Some).map_err(Error::without_text) }
     }
@@ -75,12 +75,13 @@ impl From<Response> for Answer {
 }
 
 impl Client {
-    /// Makes a client from the options, the environment and the defaults, in this order.
+    /// Creates a client. Options take precedence over environment variables, which take precedence over the defaults.
     pub fn new(options: Options) -> Result<Self, Error> {
         Self::with_environment(options, options::variable)
     }
 
-    /// Makes a client as [`new`](Self::new) does, but ignores any token. A token file need not exist before a login.
+    /// Creates a client like [`new`](Self::new), but ignores any token. A login needs such a client, because the token
+    /// file may not exist yet.
     pub fn without_token(mut options: Options) -> Result<Self, Error> {
         (options.agent.token, options.agent.token_file) = (None, None);
         Self::with_environment(options, |name| {
@@ -88,7 +89,7 @@ impl Client {
         })
     }
 
-    /// Makes a client for a command that concerns the agent itself.
+    /// Creates a client for a command that operates on the agent itself.
     pub fn of_agent(options: AgentOptions) -> Result<Self, Error> {
         Self::of_agent_with(options, options::variable)
     }
@@ -117,11 +118,11 @@ impl Client {
         let address = non_empty(http_addr).or_else(|| variable("CONSUL_HTTP_ADDR"));
         let address = address.unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
         let ssl = options::switch(&variable, "CONSUL_HTTP_SSL")?.unwrap_or(false);
-        // Options win over the environment.
+        // Options take precedence over environment variables.
         let token = match (token_file, non_empty(token), variable("CONSUL_HTTP_TOKEN_FILE")) {
-            (Some(file), ..) => Some(token_in(&file)?),
+            (Some(file), ..) => Some(read_token_file(&file)?),
             (None, Some(token), _) => Some(token),
-            (None, None, Some(file)) => Some(token_in(Path::new(&file))?),
+            (None, None, Some(file)) => Some(read_token_file(Path::new(&file))?),
             (None, None, None) => variable("CONSUL_HTTP_TOKEN"),
         };
         let mut client = Self::of(Target::new(&address, ssl, &tls)?, rpc, token, datacenter, stale);
@@ -143,13 +144,13 @@ impl Client {
         Self { api, transport }
     }
 
-    /// Makes a client of the agent at `host:port`.
+    /// Creates a client for the agent at `host:port`.
     #[must_use]
     pub fn at(authority: impl Into<String>) -> Self {
         Self::of(Target::plain(authority.into()), None, None, String::new(), false)
     }
 
-    /// Makes a client of an agent in this process.
+    /// Creates a client for an agent that runs in this process.
     #[must_use]
     pub fn within(agent: Connector, token: Option<String>, datacenter: String, stale: bool) -> Self {
         Self::of(Target::within(agent), None, token, datacenter, stale)
@@ -161,7 +162,8 @@ impl Client {
         &self.api
     }
 
-    /// Runs a request of the typed client to completion. It must not be called inside a runtime.
+    /// Runs a request of the typed client and blocks until it completes. Must not be called from within an async
+    /// runtime.
     pub fn call<'a, T, F>(&'a self, request: impl FnOnce(&'a api_client::Client) -> F) -> Result<T, Error>
     where
         F: IntoFuture<Output = api_client::Result<T>>,
@@ -169,7 +171,7 @@ impl Client {
         Ok(runtime()?.block_on(request(&self.api).into_future())?)
     }
 
-    /// Sends a request below `/v1/` and ignores `-stale`. Use it for concurrent requests.
+    /// Sends a request to a path under `/v1/`, ignoring `-stale`. Use this method for concurrent requests.
     pub async fn ask(
         &self,
         method: &Method,
@@ -180,51 +182,53 @@ impl Client {
         Ok(self.request(method, path, query).body(body).send().await?.into())
     }
 
-    /// Returns the datacenter that requests are for, or `None` for the agent's own.
+    /// Returns the datacenter that requests target, or `None` for the agent's datacenter.
     #[must_use]
     pub fn datacenter(&self) -> Option<&str> {
         self.api.datacenter()
     }
 
-    /// Returns the `stale` parameter if any server may answer.
+    /// Returns the `stale` query parameter if stale reads are enabled.
     #[must_use]
     pub fn staleness(&self) -> Option<(&'static str, &'static str)> {
         self.api.has_stale_reads().then_some(("stale", ""))
     }
 
-    /// Sends a GET to a path below `/v1/`.
+    /// Sends a GET request to a path under `/v1/`.
     pub fn get(&self, path: &str, query: &[(&str, &str)]) -> Result<Answer, Error> {
         let query: Vec<_> = query.iter().copied().chain(self.staleness()).collect();
         runtime()?.block_on(self.ask(&Method::GET, path, &query, ""))
     }
 
-    /// Sends a PUT to a path below `/v1/`.
+    /// Sends a PUT request to a path under `/v1/`.
     pub fn put(&self, path: &str, query: &[(&str, &str)], body: impl Into<Bytes>) -> Result<Answer, Error> {
         runtime()?.block_on(self.ask(&Method::PUT, path, query, body))
     }
 
-    /// Sends a DELETE to a path below `/v1/`.
+    /// Sends a DELETE request to a path under `/v1/`.
     pub fn delete(&self, path: &str, query: &[(&str, &str)]) -> Result<Answer, Error> {
         runtime()?.block_on(self.ask(&Method::DELETE, path, query, ""))
     }
 
-    /// Sends a POST without a body to a path below `/v1/`.
+    /// Sends a POST request without a body to a path under `/v1/`.
     pub fn post(&self, path: &str, query: &[(&str, &str)]) -> Result<Answer, Error> {
         runtime()?.block_on(self.ask(&Method::POST, path, query, ""))
     }
 
-    /// Writes the body of a response, which may be too large for memory, to `out`. A response with a status other than
-    /// 200 is returned with its body.
+    /// Sends a GET request and streams the response body to `out`, because the body may not fit in memory. If the
+    /// status is not 200, the body is returned in the response instead.
     pub fn download(&self, path: &str, out: &mut dyn Write) -> Result<Answer, Error> {
         runtime()?.block_on(stream(self.request(&Method::GET, path, self.staleness().as_slice()), out))
     }
 
-    /// Writes the body of an endless response to `out` as it arrives. Returns `None` when the user interrupts it.
+    /// Sends a GET request for an open-ended stream, and writes the response body to `out` as it arrives. Returns
+    /// `None` if the user interrupts the command.
     pub fn follow(&self, path: &str, query: &[(&str, &str)], out: &mut dyn Write) -> Result<Option<Answer>, Error> {
         runtime()?.block_on(until_interrupted(stream(self.request(&Method::GET, path, query), out))).transpose()
     }
 
-    /// Sends a body that may be too large for memory. `length` is its length, if known.
+    /// Sends a PUT request and streams its body from `from`, because the body may not fit in memory. `length` is the
+    /// size of the body in bytes, if known.
     pub fn upload(
         &self,
         path: &str,
@@ -234,10 +238,10 @@ impl Client {
         self.upload_with(path, &[], from, length)
     }
 
-    /// Uploads as [`upload`](Self::upload) does, with parameters.
+    /// Uploads a body like [`upload`](Self::upload), with query parameters.
     ///
     /// # Errors
-    /// If the agent cannot be reached, or the source cannot be read.
+    /// Fails if the agent is unreachable or the source cannot be read.
     pub fn upload_with(
         &self,
         path: &str,
@@ -277,7 +281,8 @@ pub async fn copy(mut body: Body, out: &mut dyn Write) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns a body that reads `source` while it is sent. The reads block the runtime, which has no other work meanwhile.
+/// Returns a request body that streams from `source`. Reading from `source` blocks the runtime. This is acceptable
+/// because the runtime has no other work during an upload.
 pub fn body_from(mut source: impl Read + Send + 'static) -> Body {
     let chunks = std::iter::from_fn(move || {
         let mut chunk = vec![0; CHUNK_BYTES];
@@ -290,24 +295,25 @@ pub fn body_from(mut source: impl Read + Send + 'static) -> Body {
     Body::from_stream(futures_util::stream::iter(chunks))
 }
 
-/// Makes a runtime for [`Client::ask`].
+/// Creates a runtime in which to run [`Client::ask`].
 ///
 /// # Errors
-/// If the system is out of resources.
+/// Fails if the system is out of resources.
 pub fn runtime() -> Result<Runtime, Error> {
     Runtime::new()
 }
 
-/// Returns an option's value; an empty one counts as absent.
+/// Returns an option's value, or `None` if the value is empty.
 fn non_empty(text: Option<String>) -> Option<String> {
     text.filter(|text| !text.is_empty())
 }
 
-/// Reads the ACL token in a file. Without it no request is sent: with another token it might have an unintended effect.
-fn token_in(file: &Path) -> Result<String, Error> {
+/// Reads an ACL token from a file. An unreadable or empty file is an error, because falling back to another token could
+/// have unintended effects.
+fn read_token_file(file: &Path) -> Result<String, Error> {
     let name = file.display();
     let failed = |why: String| Error::Unsupported(format!("Error loading token file {name}: {why}"));
-    let text = lictor_runtime::read_file(file, LONGEST_TOKEN)
+    let text = lictor_runtime::read_file(file, MAX_TOKEN_FILE_BYTES)
         .map_err(|error| failed(format!("open {name}: {}", go_file_reason(&error))))?;
     non_empty(Some(lictor_core::text_file::token(&text).map_err(failed)?))
         .ok_or_else(|| failed("the file is empty".to_owned()))
@@ -322,7 +328,8 @@ mod tests {
         Client::with_environment(options, variable).unwrap()
     }
 
-    /// Returns the head of the request that a client with these settings sends, with a line feed after each line.
+    /// Creates a client with these settings and captures one request. Returns the request line and the headers, each
+    /// terminated by a line feed.
     fn sent(mut options: Options, variables: &[(&str, &str)], path: &str, query: &[(&str, &str)]) -> String {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         options.agent.http_addr = Some(listener.local_addr().unwrap().to_string());
@@ -414,14 +421,14 @@ mod tests {
     }
 
     #[test]
-    fn targets_are_escaped() {
+    fn paths_and_query_parameters_are_escaped() {
         let options = Options { datacenter: "dc 1".into(), ..Options::default() };
         let head = sent(options, &[], "kv/a b/\u{e9}%?", &[("separator", "/&"), ("keys", "")]);
         assert!(head.starts_with("GET /v1/kv/a%20b/%C3%A9%25%3F?separator=%2F%26&keys=&dc=dc%201 "), "{head}");
     }
 
     #[test]
-    fn unexpected_statuses_have_consuls_wording() {
+    fn unexpected_statuses_use_consul_messages() {
         let answer =
             |status, body: &'static str| Answer { status, index: None, body: Bytes::from_static(body.as_bytes()) };
         let error = answer(StatusCode::INTERNAL_SERVER_ERROR, "No cluster leader").ok().unwrap_err();

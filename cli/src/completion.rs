@@ -1,4 +1,4 @@
-//! `lictor completion`: completion scripts for shells.
+//! `lictor completion`: generates shell completion scripts.
 
 use std::io;
 use std::process::ExitCode;

@@ -1,4 +1,5 @@
-//! `lictor configtest`, called `validate` in later releases of Consul.
+//! `lictor configtest` and `lictor validate`: validate configuration files. Later releases of Consul use the name
+//! `validate`.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -73,7 +74,7 @@ pub(crate) fn validate(args: Validate) -> ExitCode {
     error::status(checked.map(drop))
 }
 
-/// Validates files as the agent does at its start, and returns its warnings.
+/// Validates the files as the agent does at startup, and returns the warnings.
 fn check(paths: &[PathBuf], format: &str) -> Result<Vec<String>, CommandError> {
     if paths.is_empty() {
         return Err(CommandError("Must specify config using -config-file or -config-dir".to_owned()));

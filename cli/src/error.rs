@@ -6,19 +6,19 @@ use std::process::ExitCode;
 use crate::explain;
 use crate::format::Format;
 
-/// Message of a failed command.
+/// The error message of a failed command.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct CommandError(pub(crate) String);
 
 impl CommandError {
-    /// Makes an error with the prefix of most of Consul's messages.
+    /// Creates an error with the prefix `Error!`, which most of Consul's messages have.
     pub(crate) fn error(what: impl Display) -> Self {
         Self(format!("Error! {what}"))
     }
 }
 
-/// Like [`status`], but reports the error on standard output. Consul 0.7 does so in the commands that do not use HTTP,
-/// and programs look for it there.
+/// Returns the exit status like [`status`], but prints the error to standard output. Consul 0.7's non-HTTP commands
+/// print their errors there, and programs rely on that.
 pub(crate) fn status_on_stdout(done: Result<(), CommandError>) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
@@ -30,7 +30,8 @@ pub(crate) fn status_on_stdout(done: Result<(), CommandError>) -> ExitCode {
     }
 }
 
-/// Like [`status_on_stdout`], unless standard output is reserved for JSON.
+/// Returns the exit status like [`status_on_stdout`], but prints the error to standard error if the output format is
+/// JSON.
 pub(crate) fn status_for(format: &Format, done: Result<(), CommandError>) -> ExitCode {
     if format.is_json() { status(done) } else { status_on_stdout(done) }
 }

@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_requests_are_refused_without_a_call() {
+    fn invalid_arguments_are_rejected_before_sending_a_request() {
         assert!(refused(|args| args.name.clear()).starts_with("Event name must be specified"));
         assert!(refused(|args| args.payload = vec!["a".into(), "b".into()]).starts_with("Too many"));
         let both = refused(|args| (args.payload, args.tag) = (vec!["a".into(), "b".into()], "x".into()));

@@ -1,4 +1,5 @@
-//! Hints that follow an error message: the cause that Consul's wording omits, and the next step.
+//! Prints a hint after an error message. Consul's wording often omits the cause of an error, so the hint gives the
+//! cause and suggests a next step.
 
 use hyper::StatusCode;
 
@@ -8,7 +9,7 @@ use crate::hint;
 /// Prints the hint for an error message, if there is one.
 pub(crate) fn failure(message: &str) {
     if let Some(words) = policy_words(message) {
-        return hint::always(format_args!("The policy of this rule must be {words}."));
+        return hint::always(format_args!("The value of \"policy\" in this ACL rule must be {words}."));
     }
     let refusal = Refusal::last().filter(|refusal| is_reported(refusal, message));
     if let Some(text) = unreachable_agent(message).or_else(|| refused(&refusal?, message)) {
@@ -16,7 +17,7 @@ pub(crate) fn failure(message: &str) {
     }
 }
 
-/// Returns the allowed words if the message is about an invalid policy in an ACL rule.
+/// Returns the list of valid policies if `message` reports an invalid policy in an ACL rule.
 fn policy_words(message: &str) -> Option<&'static str> {
     let (kind, _) = message.split_once("Invalid ")?.1.split_once(" policy: ")?;
     match kind {
@@ -33,14 +34,15 @@ fn unreachable_agent(message: &str) -> Option<String> {
     })
 }
 
-/// Returns whether `message` is about this refusal, and not about a later failure.
+/// Returns whether `message` is about `refusal`, and not about a later failure.
 fn is_reported(refusal: &Refusal, message: &str) -> bool {
     let text = refusal.text.trim();
     message.contains(&format!("response code: {}", refusal.status.as_u16()))
         || !text.is_empty() && message.contains(text)
 }
 
-/// Returns the agent's reason unless `message` has it, followed by the next step.
+/// Returns the hint for a rejected request. The hint gives the agent's reason and then suggests a next step. The reason
+/// is omitted if `message` already contains it.
 fn refused(refusal: &Refusal, message: &str) -> Option<String> {
     let text = refusal.text.trim();
     let is_omitted = !text.is_empty() && !message.contains(&format!("code: {} (", refusal.status.as_u16()));
@@ -61,7 +63,8 @@ fn next_step(refusal: &Refusal) -> Option<&'static str> {
     } else if is_denied {
         "The agent's log names the rule that the token lacks: see \"lictor monitor\"."
     } else if refusal.status == StatusCode::FORBIDDEN && refusal.has_token && says("ACL not found") {
-        "A token or another ACL object does not exist or has expired. Note that -token takes a SecretID, not an AccessorID."
+        "The ACL token, or an ACL object that the command refers to, does not exist or has expired. Note that -token \
+         takes a SecretID, not an AccessorID."
     } else if says("ACL support disabled") {
         "To use access control, set acl.enabled to true in the configuration of the agents."
     } else if says("No cluster leader") && refusal.could_be_stale {
@@ -72,7 +75,8 @@ fn next_step(refusal: &Refusal) -> Option<&'static str> {
         "The agent knows no live server. If \"lictor members\" lists the servers as failed, they are down or unreachable. \
          If it lists no server, run \"lictor join ADDRESS\"."
     } else if says("No path to datacenter") {
-        "\"lictor catalog datacenters\" lists the known datacenters, and \"lictor members -wan\" their servers."
+        "Run \"lictor catalog datacenters\" to list the known datacenters, and \"lictor members -wan\" to list their \
+         servers."
     } else {
         return None;
     })
@@ -98,14 +102,14 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_refusal_does_not_explain_another_error() {
+    fn earlier_rejection_does_not_explain_a_later_error() {
         let denied = refusal(403, "Permission denied", false);
         assert!(is_reported(&denied, "Unexpected response code: 403"));
         assert!(!is_reported(&denied, "Error! No key exists at: a") && !is_reported(&denied, "response code: 500"));
     }
 
     #[test]
-    fn only_keys_can_be_listed() {
+    fn list_policy_is_suggested_only_for_key_rules() {
         assert!(policy_words("500 (Invalid key policy: acl.KeyPolicy{})").unwrap().contains("list"));
         assert!(!policy_words("Invalid operator policy: \"list\"").unwrap().contains("list"));
         assert_eq!(policy_words("Invalid name of the policy: x"), None);

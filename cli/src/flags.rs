@@ -1,5 +1,5 @@
-//! Rewrites command lines from Consul's syntax to clap's: long options with one dash or two, `-stale=false`, and
-//! nothing but arguments after the first argument.
+//! Rewrites command lines from Consul's syntax to clap's. In Consul's syntax, a long option has one or two dashes, a
+//! switch can take a value (`-stale=false`), and options end at the first positional argument.
 
 use std::ffi::OsString;
 
@@ -11,10 +11,11 @@ pub(crate) use lictor_http::spelling::nearest;
 use crate::client::go_boolean;
 use crate::missing::{self, MissingOption};
 
-/// Commands whose arguments are another command line, with options of its own.
+/// The commands that take another command line as their arguments. That command line can have its own options.
 const RUN_OTHER_COMMANDS: [&str; 3] = ["exec", "lock", "watch"];
 
-/// Words that other tools use for the same subcommand.
+/// Groups of synonymous subcommand names, as used by other tools. Error messages use these groups to suggest the right
+/// subcommand.
 const SYNONYMS: [&[&str]; 6] = [
     &["put", "set", "write", "update"],
     &["get", "read", "show", "cat"],
@@ -24,7 +25,7 @@ const SYNONYMS: [&[&str]; 6] = [
     &["save", "backup"],
 ];
 
-/// Command line in clap's syntax.
+/// A command line that has been rewritten to clap's syntax.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct CommandLine {
     /// Names of the subcommands, outermost first.
@@ -33,13 +34,14 @@ pub(crate) struct CommandLine {
     pub(crate) args: Vec<OsString>,
     /// Whether the help text is requested.
     pub(crate) help: bool,
-    /// Whether the path names a command that can run.
+    /// Whether `path` names a command that can run without a further subcommand.
     pub(crate) complete: bool,
-    /// The first argument that names an option of the command, and is therefore probably a mistake.
+    /// The first positional argument that looks like one of the command's options. Such an argument is probably a
+    /// mistake.
     pub(crate) misplaced: Option<String>,
 }
 
-/// Rewrites a command line. The error is a message for the user.
+/// Rewrites a command line to clap's syntax. The error is a message for the user.
 pub(crate) fn read(definition: &Command, line: Vec<OsString>) -> Result<CommandLine, String> {
     let mut command = definition;
     let mut parsed =
@@ -73,7 +75,7 @@ pub(crate) fn read(definition: &Command, line: Vec<OsString>) -> Result<CommandL
     Ok(parsed)
 }
 
-/// Adds the first argument and everything after it, dashes or not: `kv put temperature -5`.
+/// Appends `first` and `rest` as positional arguments, even if they start with a dash, as in `kv put temperature -5`.
 fn all_arguments(
     mut parsed: CommandLine,
     command: &Command,
@@ -99,7 +101,7 @@ fn is_runnable(command: &Command) -> bool {
     !command.has_subcommands() || !command.is_subcommand_required_set()
 }
 
-/// Adds an option in clap's syntax, with the next word if the option takes a value.
+/// Appends an option in clap's syntax. Consumes the next word if the option needs a value and has no `=`.
 fn read_option(
     command: &Command,
     option: &str,
@@ -129,7 +131,7 @@ fn read_option(
         if !matches!(known.get_action(), ArgAction::SetTrue) {
             word.push(format!("={on}"));
         } else if !on {
-            // Clap cannot reset a switch.
+            // Clap cannot turn a switch off, so remove the earlier occurrences of the switch instead.
             parsed.args.retain(|given| *given != word);
             return Ok(());
         }
@@ -138,7 +140,7 @@ fn read_option(
     Ok(())
 }
 
-/// Skips an option that Lictor does not have. Fails unless its value asks for what Lictor does anyway.
+/// Skips a Consul option that Lictor does not support. Fails unless the option's value matches Lictor's fixed behavior.
 fn skip_missing(
     option: &MissingOption,
     value: Option<&str>,
@@ -209,12 +211,12 @@ fn suggestion<'c>(command: &'c Command, path: &[String], name: &str) -> Option<&
     }
 }
 
-/// Returns a command as users write it, beginning with the program's name.
+/// Returns the full name of a command, such as `lictor kv get`.
 fn full_name(path: &[String]) -> String {
     ["lictor"].into_iter().chain(path.iter().map(String::as_str)).collect::<Vec<_>>().join(" ")
 }
 
-/// Returns clap's error as one sentence, with single dashes.
+/// Returns the first line of a clap error, with options written with a single dash.
 pub(crate) fn sentence(error: &clap::Error) -> String {
     let text = error.render().to_string();
     let sentence = text.lines().next().unwrap_or_default();
@@ -232,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn one_dash_or_two_equals_or_blank() {
+    fn options_accept_one_or_two_dashes_and_equals_or_space() {
         for line in [
             "kv get -http-addr=h:1 a",
             "kv get --http-addr=h:1 a",
@@ -245,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn switches_take_no_word_but_may_be_set_by_equals() {
+    fn switches_take_a_value_only_after_equals() {
         assert_eq!(rewritten("kv get -stale a").unwrap(), "kv get --stale -- a");
         assert_eq!(rewritten("kv get -stale=false -keys=T a").unwrap(), "kv get --keys -- a");
         assert_eq!(rewritten("kv get -stale -keys -stale=0 a").unwrap(), "kv get --keys -- a");
@@ -262,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn all_is_argument_after_the_first() {
+    fn options_end_at_the_first_positional_argument() {
         assert_eq!(rewritten("kv put temperature -5").unwrap(), "kv put -- temperature -5");
         assert_eq!(rewritten("kv put a -").unwrap(), "kv put -- a -");
         assert_eq!(rewritten("kv put a -h").unwrap(), "kv put -- a -h");
@@ -287,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_options_are_refused_unless_they_change_nothing() {
+    fn unsupported_options_are_rejected_unless_they_have_no_effect() {
         assert_eq!(rewritten("kv get -namespace default a").unwrap(), "kv get -- a");
         assert_eq!(rewritten("keyring -list-primary=0 -list").unwrap(), "keyring --list");
         for line in ["kv get -namespace=team a", "kv get -namespace", "keyring -list-primary", "connect proxy"] {
@@ -297,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn options_among_the_arguments_are_noticed() {
+    fn misplaced_options_are_detected() {
         let misplaced =
             |line: &str| read(&crate::definition(), line.split(' ').map(OsString::from).collect()).unwrap().misplaced;
         assert_eq!(misplaced("kv get a/ --token=secret").as_deref(), Some("-token"));
@@ -307,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn help_is_for_the_command_that_was_named() {
+    fn help_applies_to_the_named_command() {
         let parsed = |line: &str| read(&crate::definition(), line.split(' ').map(OsString::from).collect()).unwrap();
         let get = parsed("kv get -h");
         assert!(get.help && get.path == ["kv", "get"]);
@@ -317,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_read_as_go_reads_them() {
+    fn numbers_are_parsed_like_go() {
         for (text, expected) in
             [("42", 42), ("0", 0), ("0x2A", 42), ("052", 42), ("0o52", 42), ("0b101010", 42), ("+42", 42)]
         {

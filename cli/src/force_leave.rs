@@ -42,17 +42,20 @@ fn force_leave(args: Args) -> Result<(), CommandError> {
     match before {
         Some(Ok(None)) => hint::hint(format_args!("\"lictor members\" lists no member named {node:?}.")),
         Some(Ok(Some("alive"))) => {
-            hint::hint(format_args!("{node} is alive, so it will rejoin. To remove it, run \"lictor leave\" there."));
+            hint::hint(format_args!(
+                "{node} is alive, so it will rejoin. To remove it, run \"lictor leave\" on that node."
+            ));
         }
         _ => {}
     }
     Ok(())
 }
 
-/// Returns the status of a member in either pool, because the agent reports success for an unknown name, too.
+/// Returns the status of a member in the LAN or WAN pool. The lookup is needed because `force-leave` succeeds even for
+/// an unknown name.
 fn status_of(client: &Client, node: &str) -> Result<Option<&'static str>, Error> {
     let lan = client.call(|api| api.agent().members(Pool::Lan))?;
-    // A client agent has no WAN pool.
+    // Ignore errors, because a client agent has no WAN pool.
     let wan = client.call(|api| api.agent().members(Pool::Wan)).unwrap_or_default();
     Ok(lan.iter().chain(&wan).find(|member| member.name == node).map(Member::status_name))
 }

@@ -18,7 +18,8 @@ impl Format {
         self.format == "json"
     }
 
-    /// Prints `value` as JSON, or else the text that `pretty` returns. The text includes its final newline.
+    /// Prints `value` as JSON if requested, and otherwise prints the text that `pretty` returns. That text must include
+    /// its final newline.
     pub(crate) fn print<T: Serialize + ?Sized>(&self, value: &T, pretty: impl FnOnce(&T) -> String) {
         if self.is_json() { print_json(value) } else { show!("{}", pretty(value)) }
     }
@@ -30,7 +31,8 @@ pub(crate) fn print_json<T: Serialize + ?Sized>(value: &T) {
     say!("{}", printable_json(&json));
 }
 
-/// The `-format` option of a command that always prints JSON, so that scripts can pass it to every command.
+/// The `-format` option for commands that always print JSON. The option exists so that scripts can pass `-format` to
+/// every command.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct JsonOnly {
     /// Output format. This command supports only json.

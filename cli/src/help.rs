@@ -21,8 +21,8 @@ pub(crate) const CONNECTION_TOPIC: &str = "connection";
 /// The column at which descriptions are wrapped.
 const WIDTH: usize = 100;
 
-/// Prints the help of the command at `path` for an incomplete command line, and returns status 1. As in Consul, the list
-/// of all commands goes to standard error.
+/// Prints the help for an incomplete command line, and returns status 1. `path` names the command. As in Consul, the
+/// list of all commands goes to standard error.
 pub(crate) fn show(definition: &Command, path: &[String]) -> ExitCode {
     let text = help(definition, path);
     if path.is_empty() {
@@ -33,7 +33,7 @@ pub(crate) fn show(definition: &Command, path: &[String]) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Prints the help that the user asked for on standard output, and returns status 0.
+/// Prints the help of the command at `path` to standard output, and returns status 0. Used when the user requests help.
 pub(crate) fn on_request(definition: &Command, path: &[String]) -> ExitCode {
     show!("{}", help(definition, path));
     ExitCode::SUCCESS
@@ -54,7 +54,8 @@ pub(crate) fn connection(definition: &Command) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Makes the error for invalid arguments: the message and the help of the command at `path`, as Consul prints them.
+/// Creates the error for invalid arguments. As in Consul, the error consists of `message` followed by the command's
+/// help text. `path` names the command.
 pub(crate) fn after(message: &str, path: &[&str]) -> CommandError {
     let path: Vec<_> = path.iter().map(|name| (*name).to_owned()).collect();
     CommandError(format!("{message}\n\n{}", help(&crate::definition(), &path).trim_end()))
@@ -65,7 +66,7 @@ fn help(definition: &Command, path: &[String]) -> String {
     text(&program(), command, path, io::stdout().is_terminal())
 }
 
-/// Returns the name under which the program was called. Some users call it `consul`.
+/// Returns the name under which the program was invoked. Some users install it as `consul`.
 fn program() -> String {
     std::env::args_os().next().map_or_else(|| "lictor".to_owned(), |name| name.to_string_lossy().into_owned())
 }
@@ -110,7 +111,7 @@ fn argument_names(argument: &Arg) -> Vec<String> {
     }
 }
 
-/// Writes the subcommands. Those of the program itself are grouped by task.
+/// Writes the list of subcommands. Top-level commands are grouped by task.
 fn write_commands(text: &mut String, command: &Command, path: &[String]) {
     let mut rows: Vec<_> = command
         .get_subcommands()
@@ -167,7 +168,7 @@ fn write_options(text: &mut String, command: &Command, is_for_terminal: bool) {
     }
     let _ = write!(text, "\n{CONNECTION_OPTIONS} (see \"lictor help {CONNECTION_TOPIC}\"):\n\n");
     let names: Vec<_> = connection.iter().filter_map(|option| option.get_long()).map(|it| format!("-{it}")).collect();
-    // Scripts that read the help, such as completions, expect one option per line.
+    // Scripts that read the help text, such as completion scripts, expect one option per line.
     if is_for_terminal {
         write_wrapped(text, "  ", &names.join(" "));
     } else {
@@ -202,7 +203,7 @@ fn write_missing_options(text: &mut String, name: &str, command: &Command) {
     }
 }
 
-/// Writes an indented line, and breaks it between words where it would exceed [`WIDTH`].
+/// Writes an indented line, wrapped between words to at most [`WIDTH`] columns.
 fn write_wrapped(text: &mut String, indent: &str, line: &str) {
     let mut words = line.split(' ');
     let mut row = format!("{indent}{}", words.next().unwrap_or_default());
@@ -239,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn connection_options_are_folded() {
+    fn connection_options_are_listed_by_name_only() {
         let (terminal, piped) = (help_of(&["members"], true), help_of(&["members"], false));
         assert!(terminal.contains("\n  -http-addr -token -token-file "), "{terminal}");
         assert!(piped.contains("\n  -http-addr\n  -token\n  -token-file\n"), "{piped}");

@@ -1,4 +1,4 @@
-//! `lictor info`: statistics of the agent.
+//! `lictor info`: prints the agent's statistics.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -28,19 +28,19 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> ExitCode {
-    error::status_for(&args.format, ask(args.client).map(|stats| args.format.print(&stats, formatted)))
+    error::status_for(&args.format, fetch_stats(args.client).map(|stats| args.format.print(&stats, formatted)))
 }
 
 /// Values by section and name.
 type Stats = BTreeMap<String, BTreeMap<String, String>>;
 
-fn ask(options: AgentOptions) -> Result<Stats, CommandError> {
+fn fetch_stats(options: AgentOptions) -> Result<Stats, CommandError> {
     let failed = |error: Error| CommandError(error.message("querying agent"));
     let client = Client::of_agent(options).map_err(failed)?;
     Ok(client.call(|api| api.agent().info()).map_err(failed)?.stats)
 }
 
-/// Statistics that Consul does not have. They are available as JSON only, because tools parse this command's lines.
+/// Statistics that Consul does not have. They appear only in the JSON output, because tools parse the text output.
 const JSON_ONLY: [(&str, Option<&str>); 4] =
     [("exec", None), ("peers", None), ("raft", Some("durable_index")), ("raft", Some("protocol_in_force"))];
 

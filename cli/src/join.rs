@@ -31,7 +31,7 @@ pub(crate) fn run(args: Args) -> ExitCode {
     error::status_on_stdout(joined.map(|number| say!("Successfully joined cluster by contacting {number} nodes.")))
 }
 
-/// Joins the addresses and returns the number of those that answered, if there is one.
+/// Asks the agent to join each address, and returns the number of addresses that responded. Fails if none responded.
 fn join(args: Args) -> Result<usize, CommandError> {
     if args.address.is_empty() {
         return Err(help::after("At least one address to join must be specified.", &["join"]));
@@ -41,8 +41,8 @@ fn join(args: Args) -> Result<usize, CommandError> {
     count_joined(args.address.iter().map(|address| client.call(|api| api.agent().join(pool, address))))
 }
 
-/// Counts the successful joins, or collects the errors if there is none. An agent with several addresses may have
-/// several errors.
+/// Returns the number of successful joins, or the combined errors if all joins failed. One join can yield several
+/// errors if the target has several addresses.
 fn count_joined(joined: impl Iterator<Item = Result<(), Error>>) -> Result<usize, CommandError> {
     let (mut number, mut errors) = (0, Vec::new());
     for one in joined {
@@ -59,7 +59,7 @@ fn count_joined(joined: impl Iterator<Item = Result<(), Error>>) -> Result<usize
     Err(CommandError(format!("Error joining the cluster: {failed} error(s) occurred:\n\n* {}", errors.join("\n* "))))
 }
 
-/// Splits an agent's error message into its errors.
+/// Splits an agent's combined error message into the individual errors.
 fn split_errors(text: &str) -> Vec<String> {
     match text.split_once(" error(s) occurred:") {
         Some((_, list)) => {

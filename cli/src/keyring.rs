@@ -32,7 +32,7 @@ pub(crate) struct Args {
     /// With -list, show only the LAN pool of the agent's datacenter.
     #[arg(long)]
     local_only: bool,
-    /// Has no effect, because Lictor repeats a request until each member answers. Must be between 0 and 5.
+    /// Has no effect, because Lictor resends a request until every member has answered. Must be between 0 and 5.
     #[arg(long = "relay-factor", value_name = "number", value_parser = clap::value_parser!(u8).range(..=5))]
     _relay_factor: Option<u8>,
     /// Install a new key, without using it yet.
@@ -78,7 +78,7 @@ pub(crate) fn run(args: Args) -> ExitCode {
     }
 }
 
-/// Runs an operation and prints its progress, once the agent is known to be reachable.
+/// Checks that the agent is reachable, then runs the operation and prints its progress.
 fn run_operation(args: Args, operation: &Operation) -> Result<(), CommandError> {
     let client = Client::of_agent(args.client).and_then(|client| client.check_connection().map(|()| client));
     let client = client.map_err(|error| connection_error(&error))?;
@@ -87,7 +87,7 @@ fn run_operation(args: Args, operation: &Operation) -> Result<(), CommandError> 
     }
     let mut pools = execute(&client, operation)?;
     if args.local_only {
-        // The agent's own datacenter is the nearest, and so the first.
+        // Datacenters are sorted by distance, so the first one is the agent's datacenter.
         let datacenters = client.call(|api| api.catalog().datacenters()).map_err(|error| connection_error(&error))?;
         pools.retain(|pool| !pool.wan && datacenters.first() == Some(&pool.datacenter));
     }
@@ -102,7 +102,9 @@ fn connection_error(error: &Error) -> CommandError {
 /// Returns the requested operation, if there is one.
 fn operation(args: &Args) -> Result<Option<Operation>, CommandError> {
     if args.local_only && !args.list {
-        return Err(CommandError("-local-only requires -list: a key change applies to all datacenters".to_owned()));
+        return Err(CommandError(
+            "-local-only can be used only with -list, because key changes always apply to all datacenters".to_owned(),
+        ));
     }
     let given = |key: &String| Some(key.clone()).filter(|key| !key.is_empty());
     let tasks = [
@@ -119,7 +121,7 @@ fn operation(args: &Args) -> Result<Option<Operation>, CommandError> {
     }
 }
 
-/// Runs an operation and returns the listed pools, of which a change has none.
+/// Runs an operation and returns the keyring of each pool. The list is empty for operations that change keys.
 fn execute(client: &Client, operation: &Operation) -> Result<Vec<Keyring>, CommandError> {
     let operator = client.api().operator();
     let pools = client.call(|_| async {
@@ -144,7 +146,8 @@ fn execute(client: &Client, operation: &Operation) -> Result<Vec<Keyring>, Comma
     }
 }
 
-/// Formats the keys of each pool, with the number of members that have them, and names the members that did not tell theirs.
+/// Formats the keys of each pool with the number of members that have each key. Also lists the members that did not
+/// report their keys.
 fn format_keys(pools: &[Keyring]) -> String {
     let mut text = String::new();
     for pool in pools {
@@ -159,8 +162,8 @@ fn format_keys(pools: &[Keyring]) -> String {
     text
 }
 
-/// Formats the errors of an operation by pool and node. The agent lists them in one text, one a line after a `*`. Returns
-/// `None` for any other text.
+/// Formats the errors of an operation by pool and node. The agent returns one error per line, prefixed with `*`.
+/// Returns `None` if `text` has a different format.
 fn format_errors(text: &str) -> Option<String> {
     let mut formatted = String::new();
     for error in text.lines().filter_map(|line| line.trim_start().strip_prefix("* ")) {
@@ -200,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn rings_are_shown_by_pool() {
+    fn keys_are_shown_by_pool() {
         let pools = json!([
             { "WAN": true, "Datacenter": "dc1", "Keys": { "a==": 1 }, "NumNodes": 1 },
             { "WAN": false, "Datacenter": "dc1", "Messages": { "n3": "gone" }, "Keys": { "a==": 1, "b==": 2 }, "NumNodes": 3 },

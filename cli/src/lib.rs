@@ -1,5 +1,6 @@
-//! Support for the `lictor` commands: their [`client`], the [`lock_client`] interface of earlier releases, and the
-//! escaping of untrusted text in [`line`](mod@line). Other programs should use the package `lictor-client`.
+//! Support code for the `lictor` commands. It consists of the HTTP [`client`], the [`lock_client`] interface of earlier
+//! releases, and the [`line`](mod@line) module, which escapes untrusted text. Other programs should use the
+//! `lictor-client` package.
 
 pub mod client;
 #[doc(inline)]

@@ -1,4 +1,5 @@
-//! `lictor leave` and `lictor reload`: one request each, which tells the agent to do so.
+//! `lictor leave` and `lictor reload`: each sends a single request that makes the agent leave the cluster or reload its
+//! configuration.
 
 use std::process::ExitCode;
 

@@ -1,5 +1,5 @@
-//! The lock interface of releases up to 0.2, as a layer over [`api_client::lock`], which describes the protocol and its
-//! guarantees. New programs should use the package `lictor-client` directly.
+//! The lock interface of releases up to 0.2. It wraps [`api_client::lock`], which documents the protocol and its
+//! guarantees. New programs should use the `lictor-client` package directly.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -10,17 +10,18 @@ use api_client::{LockError, LockOptions};
 
 use crate::client::{self, Client};
 
-/// Options of a session and its retries.
+/// The session and retry options of a lock.
 #[derive(Clone, Debug)]
 pub struct Terms {
-    /// Name of the session, for people.
+    /// A human-readable name for the session.
     pub name: String,
-    /// TTL of the session: the minimal time for which it outlives its last renewal. Consul's clients use 15 s.
+    /// The session's TTL. The session lives for at least this long after its last renewal. Consul's clients use 15 s.
     pub ttl: Duration,
-    /// Time for which nobody else can acquire the locks of a session that ended without releasing them; the servers'
-    /// default of 15 s if absent.
+    /// How long a lock stays unavailable if its session ends without releasing it. `None` selects the servers' default
+    /// of 15 s.
     pub lock_delay: Option<Duration>,
-    /// Number of consecutive failures, one second apart, after which waiting or holding is given up.
+    /// The limit on consecutive failures. When the limit is reached, the client stops waiting for the lock, or stops
+    /// holding it. Attempts are one second apart.
     pub retries: u32,
 }
 
@@ -31,7 +32,7 @@ impl Default for Terms {
 }
 
 impl Terms {
-    /// Returns the same settings for [`api_client`].
+    /// Converts these settings to the lock options of [`api_client`].
     #[must_use = "this returns the converted settings and has no other effect"]
     pub fn to_options(&self) -> LockOptions {
         let options = LockOptions::default().name(&self.name).ttl(self.ttl).retries(self.retries);
@@ -45,59 +46,59 @@ impl Terms {
 /// The identity of one acquisition of a lock. See [`api_client::lock::Sequencer`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sequencer {
-    /// Key of the lock.
+    /// The key of the lock.
     pub key: String,
-    /// Session that holds the lock.
+    /// The session that holds the lock.
     pub session: String,
-    /// `LockIndex` of the key.
+    /// The key's `LockIndex`.
     pub lock_index: u64,
-    /// `ModifyIndex` of the key.
+    /// The key's `ModifyIndex`.
     pub index: u64,
 }
 
-/// Error while acquiring, holding or releasing, in the wording of Consul's client.
+/// An error from acquiring, holding or releasing a lock. The messages match those of Consul's client.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Failure to create a session.
+    /// The session could not be created.
     #[error("failed to create session: {0}")]
     Session(client::Error),
-    /// Session that ended before the lock was acquired.
+    /// The session ended before the lock was acquired.
     #[error("the session ended or could not be renewed while waiting for the lock")]
     SessionLost,
-    /// Failure to read the keys.
+    /// The lock's keys could not be read.
     #[error("failed to read {what}: {error}")]
     Read {
-        /// Lock or semaphore.
+        /// Whether the keys belong to a lock or a semaphore.
         what: LockKind,
-        /// Reason of the failure.
+        /// The underlying error.
         error: client::Error,
     },
-    /// Failure to write the keys.
+    /// The lock's keys could not be written.
     #[error("failed to {doing}: {error}")]
     Write {
-        /// Attempted operation.
+        /// The operation that failed.
         doing: &'static str,
-        /// Reason of the failure.
+        /// The underlying error.
         error: client::Error,
     },
-    /// Key with another use, according to its flags.
+    /// The key's flags show that the key is used for another purpose.
     #[error("Existing key does not match {0} use")]
     Conflict(LockKind),
-    /// Failure to acquire the contender's key below the semaphore's prefix.
+    /// This client could not acquire its contender key, which is stored under the semaphore's prefix.
     #[error("failed to make contender entry")]
     NoContender,
-    /// Different limit of holders in the semaphore's record.
+    /// The semaphore's stored holder limit differs from this client's limit.
     #[error("semaphore limit conflict (lock: {theirs}, local: {ours})")]
     Limit {
-        /// Limit in the record.
+        /// The stored limit.
         theirs: u64,
-        /// Limit of this client.
+        /// This client's limit.
         ours: u64,
     },
-    /// Invalid record of a semaphore.
+    /// The semaphore's stored record is invalid.
     #[error("lock decoding failed: {0}")]
     Decoding(String),
-    /// Lock or semaphore that cannot be removed because it is held or was just changed.
+    /// The lock or semaphore cannot be removed, because it is held or was just modified.
     #[error("{} in use", match .0 { LockKind::Lock => "Lock", LockKind::Semaphore => "Semaphore" })]
     InUse(LockKind),
 }
@@ -122,15 +123,15 @@ impl From<LockError> for Error {
 /// Result of waiting for a lock.
 #[derive(Debug)]
 pub enum Acquisition {
-    /// Acquired lock, with its sequencer if there can be only one holder.
+    /// The lock was acquired. The sequencer is present only for an exclusive lock, not for a semaphore.
     Held(Option<Sequencer>),
-    /// Cancelled wait.
+    /// The wait was cancelled.
     Cancelled,
 }
 
-/// Lock that is held by a session.
+/// A lock or semaphore that a session can hold.
 ///
-/// Its futures need not be polled from more than one thread. Dropping one cancels its operation.
+/// The futures that this trait returns need not be `Send`. Dropping a future cancels its operation.
 #[expect(async_fn_in_trait, reason = "the futures are never sent to other threads")]
 pub trait LockClient: Sized {
     /// Returns the HTTP client.
@@ -142,14 +143,14 @@ pub trait LockClient: Sized {
     /// Waits until the session has acquired the lock or `cancelled` completes.
     async fn wait(&self, session: &str, cancelled: Pin<&mut impl Future<Output = ()>>) -> Result<Acquisition, Error>;
 
-    /// Waits until the keys' index is greater than `index`, or returns at once if that is 0. Returns whether the
-    /// session holds the lock, and the keys' index.
+    /// Waits until the index of the lock's keys exceeds `index`. If `index` is 0, does not wait. Returns whether the
+    /// session holds the lock, together with the current index.
     async fn holds(&self, session: &str, index: u64) -> Result<(bool, u64), client::Error>;
 
     /// Releases the session's lock.
     async fn release(&self, session: &str) -> Result<(), Error>;
 
-    /// Removes the keys from the store if nobody uses them.
+    /// Removes the lock's keys from the store if they are not in use.
     async fn clean_up(&self) -> Result<(), Error>;
 
     /// Waits until the lock is acquired. Returns `None` if `cancelled` completes first.
@@ -165,7 +166,7 @@ pub trait LockClient: Sized {
     }
 }
 
-/// A held lock. Its owner must await [`lost`](Self::lost) all the time, because that renews the session.
+/// A held lock. The holder must continuously await [`lost`](Self::lost), because that future renews the session.
 #[derive(Debug)]
 pub struct Held<'r, R> {
     lock: &'r R,
@@ -174,7 +175,7 @@ pub struct Held<'r, R> {
 }
 
 impl<R: LockClient> Held<'_, R> {
-    /// Returns the sequencer, if there can be only one holder.
+    /// Returns the sequencer of an exclusive lock, or `None` for a semaphore.
     #[must_use]
     pub fn sequencer(&self) -> Option<&Sequencer> {
         self.sequencer.as_ref()
@@ -186,16 +187,18 @@ impl<R: LockClient> Held<'_, R> {
         self.tenure.session()
     }
 
-    /// Renews the session until the lock is lost or may be lost. The future can be dropped and created again.
+    /// Renews the session, and returns once the lock is lost or may have been lost. It is safe to drop the future and
+    /// call this method again.
     pub async fn lost(&mut self) {
         let (lock, session) = (self.lock, self.session().to_owned());
         self.tenure.lost(|index| lock.holds(&session, index), client::Error::is_transient).await;
     }
 
-    /// Releases the lock, so that others can acquire it at once, and destroys the session.
+    /// Releases the lock, so that other clients can acquire it immediately, and destroys the session.
     ///
     /// # Errors
-    /// If the release fails. Others can then acquire the lock once the session has ended and the lock delay has passed.
+    /// Fails if the lock cannot be released. Other clients can then acquire the lock once the session has ended and the
+    /// lock delay has passed.
     pub async fn release(self) -> Result<(), Error> {
         let released = self.lock.release(self.tenure.session()).await;
         self.tenure.end().await;
@@ -212,7 +215,7 @@ pub struct Lock<'c> {
 }
 
 impl<'c> Lock<'c> {
-    /// Makes the lock of a prefix.
+    /// Creates a lock on `prefix`.
     #[must_use]
     pub fn new(client: &'c Client, prefix: &str, terms: Terms) -> Self {
         Self { client, inner: client.api().lock(below(prefix, KEY)).with(terms.to_options()), terms }
@@ -234,7 +237,7 @@ pub struct Semaphore<'c> {
 }
 
 impl<'c> Semaphore<'c> {
-    /// Makes the semaphore of a prefix, with at most `limit` holders at a time.
+    /// Creates a semaphore on `prefix` that allows at most `limit` holders at a time.
     #[must_use]
     pub fn new(client: &'c Client, prefix: &str, limit: u64, terms: Terms) -> Self {
         Self { client, inner: client.api().semaphore(prefix, limit).with(terms.to_options()), terms }
@@ -289,7 +292,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_put_together_without_empty_parts() {
+    fn keys_are_joined_without_empty_segments() {
         for (prefix, key) in
             [("a", "a/.lock"), ("/a", "a/.lock"), ("a/", "a/.lock"), ("a//b/", "a/b/.lock"), ("", ".lock")]
         {
@@ -298,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_have_consuls_wording() {
+    fn errors_use_consul_messages() {
         assert_eq!(Error::Conflict(LockKind::Lock).to_string(), "Existing key does not match lock use");
         assert_eq!(Error::InUse(LockKind::Semaphore).to_string(), "Semaphore in use");
         let error = client::Error::Unsupported("x".to_owned());

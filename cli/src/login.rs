@@ -81,7 +81,7 @@ fn log_in(args: LoginArgs) -> Result<(), CommandError> {
         let (path, reason) = (args.token_sink_file.display(), go_file_reason(&error));
         CommandError(format!("Error writing token to file sink {path}: {reason}"))
     };
-    // The sink is prepared first, so that an unusable path does not leave a token behind.
+    // Prepare the file first, so that an unusable path does not leave an orphaned token.
     let sink = Sink::prepare(&args.token_sink_file).map_err(sink_error)?;
     let login_error = |error: Error| failed("Error logging in", &error);
     let client = Client::without_token(args.client).map_err(login_error)?;
@@ -92,7 +92,10 @@ fn log_in(args: LoginArgs) -> Result<(), CommandError> {
         let owner = client.api().clone().with_token(secret);
         if client.call(|_| owner.acl().logout()).is_err() {
             let accessor = token.accessor_id.unwrap_or_default();
-            hint::always(format!("the new token still exists: run `lictor acl token delete -id={accessor}`"));
+            hint::always(format!(
+                "the new token could not be saved or deleted, and is still valid. To delete it, run `lictor acl token \
+                 delete -id={accessor}`"
+            ));
         }
         return Err(sink_error(error));
     }
@@ -102,7 +105,7 @@ fn log_in(args: LoginArgs) -> Result<(), CommandError> {
 }
 
 fn read_jwt(path: &Path) -> Result<String, CommandError> {
-    // The file may be in UTF-16, and may have whitespace around the JWT.
+    // Allow extra space, because the file may be in UTF-16 and may have whitespace around the JWT.
     let limit = 4 * jwt::MAX_JWT_BYTES as u64;
     let failed = |why: String| CommandError(format!("Error reading bearer token file {}: {why}", path.display()));
     let bytes = if path == Path::new("-") {
@@ -117,14 +120,15 @@ fn read_jwt(path: &Path) -> Result<String, CommandError> {
     Ok(jwt)
 }
 
-/// A temporary file with mode 0600 that replaces the token file once it holds the token.
+/// A temporary file with mode 0600. The token is first written here, and this file is then moved over the token file.
 struct Sink {
     file: NamedTempFile,
     target: PathBuf,
 }
 
 impl Sink {
-    /// Creates the temporary file and any missing directories. A symbolic link stays in place, and is followed.
+    /// Creates the temporary file and any missing directories. If `path` is a symbolic link, the token will replace the
+    /// link's target, not the link itself.
     fn prepare(path: &Path) -> io::Result<Self> {
         let target = match fs::metadata(path) {
             Ok(existing) if existing.is_file() => fs::canonicalize(path)?,

@@ -1,10 +1,11 @@
-//! The binary `lictor`: the agent and the client commands.
+//! The `lictor` binary, which contains the agent and the client commands.
 
 #[macro_use]
 mod out;
 
 mod acl;
 mod agent;
+mod allocator;
 mod background;
 mod catalog;
 mod completion;
@@ -53,9 +54,8 @@ use lictor_runtime::guard;
 #[cfg(test)]
 use lictor_test_signals as _;
 
-/// Allocator. Every request allocates and frees memory, and this one halves the cost of that.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
 /// A cluster engine that implements the Consul HTTP API.
 #[derive(Debug, Parser)]
@@ -110,7 +110,7 @@ fn run(args: Vec<OsString>) -> ExitCode {
     if let Some((first, others)) = args.split_first()
         && *first == *guard::COMMAND
     {
-        // Internal command: see the module.
+        // This internal command runs the guard process. See the `guard` module.
         return guard::run(others);
     }
     if let [only] = &args[..]
@@ -142,7 +142,9 @@ fn run(args: Vec<OsString>) -> ExitCode {
     }
     let status = execute(definition, parsed.args);
     if let Some(option) = parsed.misplaced {
-        hint::hint(format_args!("{option} was read as an argument. Options go before the first argument."));
+        hint::hint(format_args!(
+            "{option} was treated as a positional argument, not as an option. Options go before the first argument."
+        ));
     }
     status
 }
@@ -200,7 +202,7 @@ fn definition() -> Command {
     command
 }
 
-/// Lets the last occurrence of a repeated option count, as in Consul.
+/// Configures a command so that the last occurrence of a repeated option wins, as in Consul.
 fn last_wins(command: Command) -> Command {
     command.args_override_self(true).mut_subcommands(last_wins)
 }

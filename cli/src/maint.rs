@@ -1,4 +1,4 @@
-//! `lictor maint`: maintenance mode of nodes and services.
+//! `lictor maint`: controls the maintenance mode of nodes and services.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -13,9 +13,9 @@ use crate::format::Format;
 use crate::hint;
 use crate::line::one_line;
 
-/// ID of the check that marks a node in maintenance.
+/// The ID of a node's maintenance check.
 const NODE_CHECK: &str = "_node_maintenance";
-/// Prefix of the ID of the check that marks a service in maintenance.
+/// The prefix of a service's maintenance check ID.
 const SERVICE_CHECK: &str = "_service_maintenance:";
 
 /// Controls maintenance mode for the node or a service
@@ -55,7 +55,7 @@ pub(crate) fn run(args: Args) -> ExitCode {
     error::status(maintain(args))
 }
 
-/// Changes or lists maintenance modes.
+/// Enables or disables maintenance mode, or lists the node and services that are in maintenance.
 fn maintain(args: Args) -> Result<(), CommandError> {
     if args.enable && args.disable {
         return Err(CommandError("Only one of -enable or -disable may be provided".to_owned()));
@@ -92,7 +92,7 @@ fn maintain(args: Args) -> Result<(), CommandError> {
 #[serde(rename_all = "PascalCase")]
 struct Maintenance<'a> {
     node: &'a str,
-    /// `None` for the node itself.
+    /// The ID of the service, or `None` for the node itself.
     #[serde(rename = "ServiceID")]
     service: Option<&'a str>,
     reason: &'a str,
@@ -109,7 +109,7 @@ fn list(client: &Client, format: &Format) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the node and the services in maintenance, according to the agent's checks.
+/// Returns the node and the services that are in maintenance mode, based on the agent's checks.
 fn in_maintenance<'a>(node: &'a str, checks: &'a BTreeMap<String, Check>) -> Vec<Maintenance<'a>> {
     let marks = checks.iter().filter(|(id, _)| *id == NODE_CHECK || id.starts_with(SERVICE_CHECK));
     marks
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn invalid_requests_are_refused_without_a_call() {
+    fn invalid_arguments_are_rejected_before_sending_a_request() {
         let refused = |enable, disable, reason: &str, service: &str| {
             let (reason, service) = (reason.to_owned(), service.to_owned());
             maintain(Args {

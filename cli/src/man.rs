@@ -1,4 +1,4 @@
-//! `lictor man`: manual pages.
+//! `lictor man`: generates manual pages.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_command_has_its_page() {
+    fn every_command_has_a_page() {
         let directory = tempfile::tempdir().unwrap();
         let pages = directory.path().join("man/man1");
         write(&pages).unwrap();

@@ -1,4 +1,4 @@
-//! `lictor members`: members of the cluster.
+//! `lictor members`: lists the members of the cluster.
 
 use std::io::{self, IsTerminal as _};
 use std::process::ExitCode;
@@ -51,7 +51,7 @@ pub(crate) struct Args {
     _rest: Vec<String>,
 }
 
-/// A member in JSON: the object of the HTTP API, and its status as a word.
+/// The JSON output for a member: the HTTP API's object, plus the name of the member's status.
 #[derive(serde::Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct MemberJson<'m> {
@@ -69,9 +69,10 @@ pub(crate) fn run(args: Args) -> ExitCode {
 fn list(args: Args) -> Result<ExitCode, CommandError> {
     let status = regexp::compile(&args.status)
         .map_err(|error| CommandError(format!("Failed to compile status regexp: {error}")))?;
-    // Scripts expect the version of Consul in the Build column, and people expect that of Lictor.
+    // Scripts expect Consul's version in the Build column, but users at a terminal expect Lictor's.
     let shows_own_build = !args.detailed && io::stdout().is_terminal();
-    // Versions and the IDs of datacenters, which tell two of one name apart, are in tags that Consul's members do not have.
+    // Versions and datacenter IDs are in tags that Consul does not have. The IDs distinguish datacenters that have the
+    // same name.
     let all_tags = args.versions || args.wan && args.detailed || shows_own_build || args.format.is_json();
     let failed = |error: Error| CommandError(error.message("retrieving members"));
     let client = Client::of_agent(args.client).map_err(failed)?;
@@ -90,7 +91,7 @@ fn list(args: Args) -> Result<ExitCode, CommandError> {
         };
         let titles = titles.iter().map(|title| (*title).to_owned()).collect();
         show!("{}", table(&std::iter::once(titles).chain(members.iter().copied().map(row)).collect::<Vec<_>>()));
-        // Each datacenter has its own version in force.
+        // Skip the note about protocol versions for the WAN pool, because each datacenter has its own active version.
         if args.versions
             && !args.wan
             && let Some(reason) = protocol_in_force(&client).and_then(|in_force| versions::held_back(&all, in_force))
@@ -106,7 +107,8 @@ fn list(args: Args) -> Result<ExitCode, CommandError> {
     Ok(if members.is_empty() { ExitCode::from(NO_MATCH) } else { ExitCode::SUCCESS })
 }
 
-/// Asks the agent which version of the protocol is in force. `None` if it does not know, or may not tell.
+/// Queries the agent for the active protocol version. Returns `None` if the agent does not know the version or the
+/// request fails.
 fn protocol_in_force(client: &Client) -> Option<u16> {
     client.call(|api| api.agent().info()).ok()?.stat("raft", "protocol_in_force")?.parse().ok()
 }
@@ -116,14 +118,15 @@ fn address(member: &Member) -> String {
     if addr.contains(':') { format!("[{addr}]:{port}") } else { format!("{addr}:{port}") }
 }
 
-/// Returns the row of the default table.
+/// Returns a member's row in the default table, which is printed without `-detailed`.
 fn standard(member: &Member) -> Vec<String> {
     let role = match member.tag("role") {
         "consul" => "server",
         "node" => "client",
         _ => "unknown",
     };
-    // Lictor's own tag is present only if all tags were requested. In either tag, the commit follows the version.
+    // Lictor's build tag is present only if all tags were requested, so fall back to Consul's `build` tag. In both
+    // tags, the commit follows the version.
     let build = Some(member.tag(BUILD_TAG)).filter(|build| !build.is_empty()).unwrap_or(member.tag("build"));
     let build = build.split([':', ' ']).next().unwrap_or_default();
     let datacenter = match member.tag(OTHER_DATACENTER_TAG) {

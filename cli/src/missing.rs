@@ -1,11 +1,11 @@
-//! Commands and options of Consul 1.10 that Lictor does not have. The help lists them, and a command line that uses one
-//! is refused with the reason.
+//! The Consul 1.10 commands and options that Lictor does not support. The help text lists them. Using one of them
+//! causes an error that explains why it is unsupported.
 
 use clap::Command;
 
 const NO_MESH: &str = "Lictor has no service mesh";
 
-/// Missing top-level commands, each with the reason.
+/// The unsupported top-level commands, as `(name, reason)` pairs.
 pub(crate) const COMMANDS: &[(&str, &str)] = &[
     ("config", "Lictor has no service mesh, and therefore no configuration entries"),
     ("connect", NO_MESH),
@@ -13,18 +13,18 @@ pub(crate) const COMMANDS: &[(&str, &str)] = &[
     ("intention", NO_MESH),
 ];
 
-/// An option that Lictor does not have.
+/// A Consul option that Lictor does not support.
 #[derive(Debug)]
 pub(crate) struct MissingOption {
     /// The name, without a dash.
     pub(crate) name: &'static str,
-    /// The commands that have the option in Consul. A name includes its subcommands.
+    /// The commands that have this option in Consul. Each entry also covers its subcommands.
     commands: &'static [&'static str],
     /// Whether the option is a switch, which takes no value.
     pub(crate) is_switch: bool,
-    /// The values that ask for what Lictor does anyway. They are accepted.
+    /// The values that Lictor accepts for this option. Each of them matches Lictor's fixed behavior.
     pub(crate) accepted: &'static [&'static str],
-    /// The reason, and the alternative if there is one.
+    /// The reason why the option is not supported, and the alternative if there is one.
     pub(crate) why: &'static str,
 }
 
@@ -58,7 +58,8 @@ const OPTIONS: &[MissingOption] = &[
         commands: SET_AUTOPILOT,
         is_switch: false,
         accepted: &["0"],
-        why: "Lictor has no minimum number of servers. To keep dead servers, use -cleanup-dead-servers=false.",
+        why: "Autopilot in Lictor has no setting for a minimum number of servers. To prevent autopilot from removing \
+             dead servers, use -cleanup-dead-servers=false.",
     },
     MissingOption {
         name: "namespace",
@@ -90,7 +91,7 @@ const OPTIONS: &[MissingOption] = &[
     },
 ];
 
-/// Returns the missing options of `command`, whose full name is `name`: `kv get`.
+/// Returns the unsupported options of `command`. `name` is the command's full name, such as `kv get`.
 pub(crate) fn options(name: &str, command: &Command) -> impl Iterator<Item = &'static MissingOption> {
     let is_meant =
         move |prefix: &&str| name.strip_prefix(*prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '));
@@ -98,7 +99,7 @@ pub(crate) fn options(name: &str, command: &Command) -> impl Iterator<Item = &'s
     OPTIONS.iter().filter(move |option| takes_options && option.commands.iter().any(is_meant))
 }
 
-/// Returns the reason if `name` is a missing top-level command.
+/// Returns the reason why the top-level command `name` is not supported, or `None` if the command is not listed.
 pub(crate) fn command(name: &str) -> Option<&'static str> {
     COMMANDS.iter().find(|(missing, _)| *missing == name).map(|(_, why)| *why)
 }
@@ -108,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_that_exists_is_listed() {
+    fn supported_commands_and_options_are_not_listed() {
         let definition = crate::definition();
         for (name, _) in COMMANDS {
             assert!(definition.find_subcommand(name).is_none(), "{name}");

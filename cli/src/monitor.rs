@@ -45,14 +45,14 @@ fn follow(args: Args) -> Result<(), CommandError> {
         Ok(None) => Ok(()),
         // The reader has closed the pipe.
         Err(Error::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        // An invalid level is reported in the wording of the RPC protocol.
+        // Report an invalid log level with the wording of Consul's RPC protocol.
         Err(error @ Error::Status { .. }) => Err(CommandError(format!("Error starting monitor: {}", error.text()))),
         Ok(Some(_)) | Err(Error::Broken { .. }) => Err(ended()),
         Err(error) => Err(failed(error)),
     }
 }
 
-/// Makes the error for the end of the log, which ends only with the agent.
+/// Creates the error that reports the end of the log stream. The stream ends only when the agent stops.
 fn ended() -> CommandError {
     CommandError("the log stream ended: the agent has stopped or crashed".to_owned())
 }

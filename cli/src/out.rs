@@ -1,14 +1,14 @@
-//! Output of commands.
+//! Macros and functions that print command output.
 //!
-//! A closed pipe is no failure: the reader has seen enough. Every other loss of output is one, which is reported on
-//! standard error and by the exit status.
+//! A closed pipe is not an error, because it means that the reader needs no more output. Any other failure to write to
+//! standard output is reported on standard error and in the exit status.
 
 use std::fmt;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Whether output was lost.
+/// Whether a write to standard output has failed.
 static LOST: AtomicBool = AtomicBool::new(false);
 
 /// Prints a line on standard output.
@@ -41,7 +41,7 @@ pub(crate) fn print_error(text: fmt::Arguments<'_>) {
     let _ = io::stderr().lock().write_fmt(text);
 }
 
-/// Returns the exit status, which is a failure if output was lost.
+/// Returns `code`, or a failure status if any output was lost.
 pub(crate) fn status(code: ExitCode) -> ExitCode {
     if LOST.load(Ordering::Relaxed) { ExitCode::FAILURE } else { code }
 }

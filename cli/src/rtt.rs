@@ -77,7 +77,7 @@ fn estimate(args: Args) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Checks that a name is one of the WAN pool.
+/// Checks that `node` has the form of a name in the WAN pool: `<node name>.<datacenter>`.
 fn check_wan_name(node: &str) -> Result<(), CommandError> {
     match node.rsplit_once('.') {
         Some((name, datacenter)) if !name.is_empty() && !datacenter.is_empty() => Ok(()),
@@ -89,7 +89,7 @@ fn own_name(agent: &AgentConfig, wan: bool) -> String {
     if wan { format!("{}.{}", agent.node_name, agent.datacenter) } else { agent.node_name.clone() }
 }
 
-/// Returns the coordinates by node name. With a datacenter, the names end with it.
+/// Returns the coordinates by node name. If `datacenter` is given, each node name gets the datacenter as a suffix.
 fn coordinates_by_name(nodes: &[NodeCoordinate], datacenter: Option<&str>) -> Vec<(String, Coordinate)> {
     let name = |name: &str| datacenter.map_or_else(|| name.to_owned(), |datacenter| format!("{name}.{datacenter}"));
     nodes.iter().filter_map(|node| Some((name(&node.node), coordinate(&node.coord)?))).collect()
@@ -102,7 +102,7 @@ fn wan_coordinates(datacenters: &[DatacenterCoordinates]) -> Vec<(String, Coordi
         .collect()
 }
 
-/// Converts a coordinate. Returns `None` if it is invalid.
+/// Converts a coordinate from the API's type to the engine's. Returns `None` if the coordinate is invalid.
 fn coordinate(given: &types::Coordinate) -> Option<Coordinate> {
     let vector = <[f64; DIMENSIONS]>::try_from(&given.vector[..]).ok()?;
     let coordinate = Coordinate { vector, error: given.error, adjustment: given.adjustment, height: given.height };
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn coordinates_are_read_from_both_lists() {
+    fn lan_and_wan_coordinates_are_parsed() {
         let at = |x: f64| json!({ "Vec": [x, 0, 0, 0, 0, 0, 0, 0], "Error": 1.5, "Adjustment": 0, "Height": 0.001 });
         let nodes = json!([{ "Node": "a", "Coord": at(0.0) }, { "Node": "b", "Coord": at(0.01) }, { "Node": "c" }]);
         let coordinates = coordinates_by_name(&from_value::<Vec<_>>(nodes.clone()).unwrap(), None);
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_of_all_datacenters_are_named_with_theirs() {
+    fn wan_names_include_the_datacenter() {
         assert!(check_wan_name("foobar.dc1").is_ok() && check_wan_name("a.b.dc1").is_ok());
         assert!(check_wan_name("foobar").unwrap_err().0.contains("<node name>.<datacenter>"));
         let agent = from_value(json!({ "NodeName": "n", "Datacenter": "dc1" })).unwrap();

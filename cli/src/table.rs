@@ -1,4 +1,5 @@
-//! Text tables: columns are as wide as their widest cell, and two spaces apart. A row is one line, whatever its cells hold.
+//! Formats text tables for command output. Each column is as wide as its widest cell, and columns are two spaces apart.
+//! Cells are escaped, so each row takes exactly one line.
 
 use crate::line::one_line;
 
@@ -22,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_as_wide_as_what_is_in_them() {
+    fn columns_are_as_wide_as_their_widest_cell() {
         let rows = [["Node", "ID", "Voter"], ["a", "\u{e9}-1234", "true"]];
         let rows = rows.map(|row| row.map(str::to_owned).to_vec());
         assert_eq!(table(&rows), "Node  ID      Voter\na     \u{e9}-1234  true\n");

@@ -1,7 +1,7 @@
-//! Scripts as people's editors save them.
+//! Normalizes script files that were saved by Windows editors.
 
-/// Returns a script as a shell reads it: without a byte-order mark, and with the ends of lines that it knows. Only a script
-/// that has Windows' ends throughout is changed.
+/// Prepares a script for a shell: removes a byte-order mark, and converts CRLF line endings to LF. Line endings are
+/// converted only if all of them are CRLF.
 pub(crate) fn script(bytes: Vec<u8>) -> Vec<u8> {
     let bytes = bytes.strip_prefix(b"\xEF\xBB\xBF").map(<[u8]>::to_vec).unwrap_or(bytes);
     let ends = bytes.iter().filter(|byte| **byte == b'\n').count();
@@ -18,7 +18,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scripts_have_the_ends_of_lines_that_a_shell_knows() {
+    fn bom_and_crlf_line_endings_are_removed() {
         let changed = |text: &str| String::from_utf8(script(text.into())).unwrap();
         assert_eq!(changed("\u{feff}#!/bin/sh\r\necho a\r\n"), "#!/bin/sh\necho a\n");
         for text in ["a\r\nb\n", "printf 'a\r'", ""] {

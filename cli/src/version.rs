@@ -1,7 +1,7 @@
 //! `lictor version`: prints the version of the program.
 //!
-//! Under the name `consul`, the first line and the JSON field `Version` have the compatible Consul version, because
-//! Ansible, Puppet and Go's `testutil` compare them with Consul's version numbers.
+//! If the program is invoked as `consul`, it reports the compatible Consul version on the first line and in the JSON
+//! field `Version`. Ansible, Puppet and Go's `testutil` compare these values with Consul's version numbers.
 
 use std::ffi::OsString;
 use std::process::ExitCode;

@@ -32,13 +32,14 @@ use crate::signals::{ENDING, Signals};
 pub(crate) struct Args {
     #[command(flatten)]
     client: Options,
-    /// Print the current state and then each change of the given keys, prefixes and services.
+    /// Print the current state of the given keys, prefixes and services, and then each change to them.
     #[arg(long)]
     changes: bool,
-    /// Resume after this cursor, which -format=json prints with each update. Requires -changes.
+    /// Resume after this cursor. With -format=json, each update includes its cursor. Requires -changes.
     #[arg(long, value_name = "cursor")]
     cursor: Option<String>,
-    /// Output format: json, or with -changes also pretty. [default: pretty with -changes, otherwise json]
+    /// Output format: json or pretty. The pretty format requires -changes. [default: pretty with -changes, otherwise
+    /// json]
     #[arg(long, value_name = "format", value_parser = ["pretty", "json"])]
     format: Option<String>,
     /// Key to watch. Requires -type=key or -changes. Can be specified multiple times with -changes.
@@ -85,7 +86,7 @@ fn until_signal(watch: impl Future<Output = Result<(), CommandError>>) -> Result
         let mut signals = Signals::new(&client::not_ignored(&ENDING)).map_err(failed)?;
         tokio::select! {
             done = watch => done,
-            // Stopping a watch is its regular end.
+            // A signal is the normal way to end a watch, so it is not an error.
             _ = signals.next() => Ok(()),
         }
     })
@@ -103,7 +104,8 @@ fn follow_changes(args: Args) -> Result<(), CommandError> {
     ];
     if let Some((what, _)) = unused.into_iter().find(|(_, is_given)| *is_given) {
         return Err(CommandError::error(format_args!(
-            "-changes cannot be combined with {what}: select data with -key, -prefix and -service, and read the output"
+            "-changes cannot be combined with {what}. With -changes, use -key, -prefix or -service to select what to \
+             watch; the changes are printed to standard output"
         )));
     }
     let selection =
@@ -112,7 +114,7 @@ fn follow_changes(args: Args) -> Result<(), CommandError> {
     until_signal(changes::print(stream, args.format.as_deref() == Some("json")))
 }
 
-/// Validated options.
+/// A watch built from validated options.
 struct Watch {
     client: Client,
     subject: Subject,
@@ -151,7 +153,7 @@ fn plan(args: Args) -> Result<Watch, CommandError> {
 impl Watch {
     async fn watch(self) -> Result<(), CommandError> {
         let client = self.client.api();
-        // Unlike later failures, an agent that is unreachable at the start ends the command.
+        // Fail if the agent is unreachable at startup. Later failures are retried.
         let probe = client.request(Method::GET, "agent/self").send().await.and_then(Response::ok);
         probe.map_err(|error| failed(&error.into()))?;
         let guard = Guard::of_this_program().map_err(|error| CommandError(format!("Error watching: {error}")))?;
@@ -169,11 +171,11 @@ impl Watch {
     }
 }
 
-/// Indents one line of JSON by four spaces and changes nothing else.
+/// Pretty-prints single-line JSON with an indent of four spaces. Only whitespace changes.
 fn indented(line: &str) -> String {
     let (mut text, mut depth, mut quoted, mut escaped) = (String::with_capacity(line.len() * 2), 0, false, false);
     let mut letters = line.chars().peekable();
-    let turn = |text: &mut String, depth: usize| {
+    let new_line = |text: &mut String, depth: usize| {
         text.push('\n');
         text.extend(std::iter::repeat_n("    ", depth));
     };
@@ -191,18 +193,18 @@ fn indented(line: &str) -> String {
                     Some(end) => text.push(end),
                     None => {
                         depth += 1;
-                        turn(&mut text, depth);
+                        new_line(&mut text, depth);
                     }
                 }
             }
             '}' | ']' => {
                 depth = depth.saturating_sub(1);
-                turn(&mut text, depth);
+                new_line(&mut text, depth);
                 text.push(letter);
             }
             ',' => {
                 text.push(letter);
-                turn(&mut text, depth);
+                new_line(&mut text, depth);
             }
             ':' => text.push_str(": "),
             '"' => {
@@ -223,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn layout_for_people_changes_nothing_else() {
+    fn indenting_changes_only_whitespace() {
         let value = json!({ "a,b": ["x\"{", {}, [], null], "c": { "d": -1.5, "e": "\\" } });
         let line = value.to_string();
         let text = indented(&line);

@@ -1,4 +1,5 @@
-//! The agent's process: it ends when it is told to, and says why it ends, whatever its files and readers do.
+//! Tests that the agent process exits on request and reports why it exited. This must work even while the agent is
+//! blocked on a file or on its own output.
 
 mod support;
 
@@ -16,7 +17,7 @@ use support::until;
 
 const IP: &str = "127.0.66.1";
 
-/// Agent that is killed when dropped.
+/// An agent process that is killed on drop.
 struct Agent {
     process: Child,
     output: BufReader<ChildStdout>,
@@ -32,7 +33,7 @@ impl Agent {
         Self { process, output }
     }
 
-    /// Reads its output up to a line with this text.
+    /// Reads the agent's output until a line contains `text`.
     fn wait_for(&mut self, text: &str) {
         let mut line = String::new();
         while !line.contains(text) {
@@ -45,7 +46,7 @@ impl Agent {
         kill_process(Pid::from_child(&self.process), Signal::TERM).unwrap();
     }
 
-    /// Waits for its end. Returns its exit status, and the rest of its output.
+    /// Waits for the agent to exit. Returns its exit code and the rest of its output.
     fn ended(mut self) -> (Option<i32>, String) {
         let status = until("the agent ends", || self.process.try_wait().unwrap());
         let mut rest = String::new();
@@ -61,20 +62,20 @@ impl Drop for Agent {
     }
 }
 
-/// Puts a pipe in place of a file. Whoever reads it waits for ever.
+/// Replaces a file with a named pipe, so that reading the file blocks indefinitely.
 fn make_pipe(path: &Path) {
     let _ = fs::remove_file(path);
     assert!(Command::new("mkfifo").arg(path).status().unwrap().success());
 }
 
-/// Waits until somebody reads a pipe. The reader waits on until the result is dropped.
+/// Waits until a process opens the pipe for reading. The reader stays blocked until the returned descriptor is dropped.
 fn wait_for_reader(path: &Path) -> OwnedFd {
-    // Refused as long as nobody has it open for reading.
+    // A non-blocking open for writing fails until the pipe has a reader.
     until("the pipe is read", || open(path, OFlags::WRONLY | OFlags::NONBLOCK, Mode::empty()).ok())
 }
 
 #[test]
-fn start_that_waits_for_a_file_can_be_interrupted() {
+fn startup_blocked_on_a_file_can_be_interrupted() {
     let directory = tempfile::tempdir().unwrap();
     let [config, certificate] = ["agent.json", "certificate"].map(|name| directory.path().join(name));
     make_pipe(&certificate);
@@ -89,7 +90,7 @@ fn start_that_waits_for_a_file_can_be_interrupted() {
 }
 
 #[test]
-fn reload_that_waits_for_a_file_does_not_delay_the_end() {
+fn reload_blocked_on_a_file_does_not_delay_shutdown() {
     let directory = tempfile::tempdir().unwrap();
     let [config, pid_file] = ["agent.json", "pid"].map(|name| directory.path().join(name));
     fs::write(&config, "{}").unwrap();
@@ -113,7 +114,7 @@ fn reload_that_waits_for_a_file_does_not_delay_the_end() {
 }
 
 #[test]
-fn failed_start_ends_although_nobody_reads_its_error() {
+fn failed_startup_exits_even_if_stderr_is_full() {
     let taken = TcpListener::bind((IP, 0)).unwrap();
     let (mut errors, _reader) = UnixStream::pair().unwrap();
     errors.set_nonblocking(true).unwrap();
@@ -129,7 +130,7 @@ fn fatal_disk_error_is_reported_even_before_the_banner() {
     let directory = tempfile::tempdir().unwrap();
     let [config, data, socket] = ["agent.json", "data", "http"].map(|name| directory.path().join(name));
     fs::write(&config, format!(r#"{{"addresses": {{"http": "unix://{}"}}}}"#, socket.display())).unwrap();
-    // The banner waits for an answer that never comes.
+    // The agent joins a listener that never responds, so it does not get as far as printing its banner.
     let silent = TcpListener::bind((IP, 0)).unwrap();
     let options = [
         format!("-config-file={}", config.display()),
@@ -138,7 +139,7 @@ fn fatal_disk_error_is_reported_even_before_the_banner() {
     ];
     let mut agent = Agent::start(&options, Stdio::null());
     agent.wait_for("==> Joining cluster...");
-    // What the agent writes next has no place.
+    // Make the agent's next disk write fail.
     fs::remove_dir_all(&data).unwrap();
     let mut client = UnixStream::connect(&socket).unwrap();
     let request =

@@ -1,4 +1,4 @@
-//! The binary: startup, and errors for invalid command lines.
+//! Tests of the `lictor` binary that need no running agent: help, validation, certificates and command-line errors.
 
 use std::process::{Command, Output};
 
@@ -20,7 +20,7 @@ fn version_names_program_and_release() {
 }
 
 #[test]
-fn an_unknown_option_is_named_and_nothing_is_started() {
+fn unknown_option_is_reported_and_nothing_starts() {
     for args in [["agent", "-no-such-option"], ["agent", "--no-such-option"]] {
         let output = lictor(&args);
         assert!(!output.status.success(), "{args:?}");
@@ -59,14 +59,14 @@ fn commands_report_an_unreachable_agent() {
 }
 
 #[test]
-fn help_says_what_the_filters_of_events_look_at() {
+fn event_help_says_that_the_service_filter_matches_ids() {
     let help = output_of(&lictor(&["event", "-h"]));
     let service = help.split("-service=<").nth(1).expect("the option is there");
     assert!(service.lines().nth(1).is_some_and(|line| line.contains("IDs")), "{service}");
 }
 
 #[test]
-fn help_that_was_asked_for_is_no_failure() {
+fn requested_help_exits_successfully() {
     for (args, expected) in [(&["help"][..], "Run an agent:"), (&["help", "kv", "get"], " kv get [options] [KEY]")] {
         let output = lictor(args);
         assert_eq!(output.status.code(), Some(0), "{args:?}");
@@ -86,7 +86,7 @@ fn strict_validation_rejects_an_unknown_key_of_a_service() {
 }
 
 #[test]
-fn certificates_take_the_options_of_consul() {
+fn tls_commands_accept_consul_options() {
     let directory = tempfile::tempdir().unwrap();
     let tls = |args: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_lictor"));

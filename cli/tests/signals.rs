@@ -1,4 +1,4 @@
-//! Signals to commands that run until they are stopped: `lock`, `exec` and `watch`, on an agent of their own.
+//! Tests how the long-running commands `lock`, `exec` and `watch` handle signals. Each test starts its own agent.
 
 mod support;
 
@@ -12,7 +12,7 @@ use lictor_client::client::Client;
 use rustix::process::{Pid, Signal, kill_process};
 use support::until;
 
-/// Process that is killed when dropped.
+/// A child process that is killed on drop.
 struct Process(Child);
 
 impl Process {
@@ -20,12 +20,12 @@ impl Process {
         kill_process(Pid::from_child(&self.0), signal).unwrap();
     }
 
-    /// Waits for its end. Returns its exit status.
+    /// Waits for the process to exit, and returns its exit code.
     fn ended(&mut self) -> Option<i32> {
         until("the command ends", || self.0.try_wait().unwrap()).code()
     }
 
-    /// Returns whether it ignores SIGHUP.
+    /// Returns whether the process ignores SIGHUP.
     fn ignores_hangups(&self) -> bool {
         let status = fs::read_to_string(format!("/proc/{}/status", self.0.id())).unwrap();
         let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap();
@@ -40,7 +40,7 @@ impl Drop for Process {
     }
 }
 
-/// Agent in development mode, on ports that the system chooses.
+/// An agent in development mode, on ephemeral ports.
 struct Agent {
     _process: Process,
     address: String,
@@ -66,18 +66,18 @@ impl Agent {
         thread::spawn(move || output.read_to_end(&mut Vec::new()));
         let address = format!("{ip}:{port}");
         let agent = Self { _process: process, client: Client::at(address.clone()), address };
-        // Sessions need the node.
+        // Sessions can be created only once the node is in the catalog.
         until("the node is in the catalog", || agent.get("health/state/passing").contains("serfHealth").then_some(()));
         agent
     }
 
-    /// Reads once. Returns an empty text for anything but an answer with status 200.
+    /// Sends a GET request. Returns the body if the status is 200, and an empty string otherwise.
     fn get(&self, path: &str) -> String {
         let body = self.client.get(path, &[]).and_then(|answer| answer.ok()).unwrap_or_default();
         String::from_utf8(body.into()).unwrap()
     }
 
-    /// Starts a command of the binary, by a shell that does `before` first.
+    /// Starts a `lictor` command in a shell. The shell runs the script `before` first.
     fn run(&self, before: &str, args: &[&str]) -> Process {
         let mut command = Command::new("/bin/sh");
         command.args(["-c", &format!("{before}\nexec \"$@\""), "sh", env!("CARGO_BIN_EXE_lictor")]).args(args);
@@ -85,19 +85,19 @@ impl Agent {
         Process(command.spawn().unwrap())
     }
 
-    /// Waits until a job of `exec` runs.
+    /// Waits until a node has acknowledged an `exec` job.
     fn wait_for_job(&self) {
         until("the job runs", || self.keys().contains("/ack\"").then_some(()));
     }
 
-    /// Returns the keys of all jobs of `exec`.
+    /// Returns the keys of all `exec` jobs.
     fn keys(&self) -> String {
         let keys = self.client.get("kv/_rexec", &[("keys", "")]).and_then(|answer| answer.found()).unwrap();
         String::from_utf8(keys.unwrap_or_default().into()).unwrap()
     }
 }
 
-/// Waits until a command has written a line into a file.
+/// Waits until a command has written a line to `file`, and returns the line.
 fn line_in(file: &Path) -> String {
     until("the command writes a line", || fs::read_to_string(file).ok()?.strip_suffix('\n').map(str::to_owned))
 }
@@ -121,7 +121,7 @@ fn ignored_hangups_stay_ignored() {
 }
 
 #[test]
-fn lost_terminal_interrupts_a_job() {
+fn sighup_and_sigquit_interrupt_an_exec_job() {
     let agent = Agent::start("127.0.67.2");
     for signal in [Signal::HUP, Signal::QUIT] {
         let mut exec = agent.run("", &["exec", "-wait=20s", "sleep 60"]);
@@ -133,7 +133,7 @@ fn lost_terminal_interrupts_a_job() {
 }
 
 #[test]
-fn background_jobs_end_with_a_command_that_was_told_to_end() {
+fn background_jobs_are_killed_with_a_signalled_command() {
     let agent = Agent::start("127.0.67.3");
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("job");
@@ -148,7 +148,7 @@ fn background_jobs_end_with_a_command_that_was_told_to_end() {
 }
 
 #[test]
-fn lost_lock_is_a_failure_for_those_who_ask() {
+fn lost_lock_is_a_failure_only_with_child_exit_code() {
     let agent = Agent::start("127.0.67.4");
     let directory = tempfile::tempdir().unwrap();
     for (options, code) in [(&["-child-exit-code"][..], 2), (&[], 0)] {

@@ -1,4 +1,4 @@
-//! What clients send: HTTP and DNS.
+//! Fuzz targets for client requests over HTTP and DNS.
 
 use std::cell::RefCell;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,8 +14,8 @@ use tokio::task::yield_now;
 
 use crate::owner::Owner;
 
-/// Turns that each task gets for a request.
-const TURNS: usize = 40;
+/// The number of times that the harness yields to the server's tasks after sending the input.
+const YIELDS: usize = 40;
 
 thread_local! {
     static RUNTIME: RefCell<Runtime> = RefCell::new(
@@ -23,7 +23,7 @@ thread_local! {
     );
 }
 
-/// Bytes of a connection to a lone server, which answers what it understands.
+/// Sends the input over an HTTP connection to a single server, and checks that any response is HTTP.
 pub(crate) fn http(input: &[u8]) {
     RUNTIME.with_borrow(|runtime| runtime.block_on(connection(input)));
 }
@@ -40,7 +40,7 @@ async fn connection(input: &[u8]) {
     let (mut reads, mut writes) = tokio::io::split(&mut stream);
     let writing = async {
         let _ = writes.write_all(input).await;
-        for _ in 0..TURNS {
+        for _ in 0..YIELDS {
             yield_now().await;
         }
     };
@@ -52,7 +52,7 @@ async fn connection(input: &[u8]) {
     assert!(answer.is_empty() || answer.starts_with(b"HTTP/1."), "{:?}", String::from_utf8_lossy(&answer));
 }
 
-/// Requests of each kind.
+/// Returns sample HTTP requests of each kind.
 pub(crate) fn http_seeds() -> Vec<Vec<u8>> {
     let get = [
         "kv/a?recurse&separator=/&index=1&wait=1s",
@@ -86,7 +86,7 @@ pub(crate) fn http_seeds() -> Vec<Vec<u8>> {
     gets.map(String::into_bytes).chain(put.into_iter().map(of)).collect()
 }
 
-/// A message to the DNS interface of a lone server.
+/// Sends the input as a DNS message to a single server, and checks that a valid question gets an answer.
 pub(crate) fn dns(input: &[u8]) {
     let options = lictor_runtime::dns::Options::default();
     let transport = if input.len().is_multiple_of(2) { Transport::Udp } else { Transport::Tcp };
@@ -104,7 +104,7 @@ pub(crate) fn dns(input: &[u8]) {
     assert!(!request.answered(&answer, &options, transport).is_empty(), "a question is answered");
 }
 
-/// Questions of each kind, with and without EDNS.
+/// Returns sample DNS questions of each kind, with and without EDNS.
 pub(crate) fn dns_seeds() -> Vec<Vec<u8>> {
     let names = [
         ("n1.node.consul", 1),
@@ -124,7 +124,7 @@ pub(crate) fn dns_seeds() -> Vec<Vec<u8>> {
         }
         message.extend([0, 0, kind, 0, 1]);
         if edns {
-            // With a client's subnet.
+            // An OPT record with the client subnet option.
             message.extend([0, 0, 41, 16, 0, 0, 0, 0, 0, 0, 11, 0, 8, 0, 7, 0, 1, 24, 0, 10, 0, 0]);
         }
         message

@@ -1,4 +1,4 @@
-//! What is read from the disk and from archives.
+//! Fuzz targets for data that is read from the disk and from archives.
 
 use std::io::Write as _;
 
@@ -19,10 +19,11 @@ use uuid::Uuid;
 
 use crate::{joined, parts};
 
-/// Most bytes of an archive's state.
+/// The maximum size of the state in an archive, in bytes.
 const LIMIT: u64 = 1 << 20;
 
-/// The input is a segment; and its parts are the bodies of sound frames in one.
+/// Runs log recovery twice. The first run uses the input as a log segment. The second run uses a segment of valid
+/// frames, with the input's parts as the frame bodies.
 pub(crate) fn log(input: &[u8]) {
     recover(input);
     let mut segment = b"LICTORWL".to_vec();
@@ -53,7 +54,7 @@ fn recover(segment: &[u8]) {
     }
 }
 
-/// Frames with the hard state, the base and the end of a log.
+/// Returns sample frame bodies, which hold a log's hard state, base position and end position.
 pub(crate) fn log_seeds() -> Vec<Vec<u8>> {
     let none: (Option<HardState>, Option<Position>, Option<Position>) = (None, None, None);
     let hard = HardState { term: Term(3), vote: None, commit: Index(0) };
@@ -62,8 +63,9 @@ pub(crate) fn log_seeds() -> Vec<Vec<u8>> {
     vec![joined([first.clone()]), joined([first, wire::encode(&none)])]
 }
 
-/// Commands that a server applies, and whose outcome it writes to a snapshot and reads again. Those that no server would
-/// propose, such as one for a node without a name, may leave a snapshot that is refused.
+/// Decodes the input as commands and applies them to a store. Then writes a snapshot of the store and reads it back.
+/// The read may fail only if the input had a command that no server would propose, such as the registration of a node
+/// without a name.
 pub(crate) fn commands(mut input: &[u8]) {
     let mut store = Store::default();
     store.note_applied(Index(1));
@@ -99,7 +101,7 @@ pub(crate) fn command_seeds() -> Vec<Vec<u8>> {
         Kv::DeleteTree { prefix: Bytes::from_static(b"a/") }.into(),
         Command::ReapTombstones { up_to: Index(3) },
         Command::Acl(acl::Command::Set(token("key \"a\" { policy = \"read\" }"))),
-        // Every server applies what is in its log, even if none would let it in today.
+        // A server must apply every command in its log, even one that the current release would reject.
         Command::Acl(acl::Command::Set(token(&("a ".repeat(20_000) + "{}")))),
         Command::Acl(acl::Command::Destroy { id: "a".into() }),
         Command::EndLockDelays(vec![(Bytes::from_static(b"a"), Index(1))]),
@@ -108,13 +110,14 @@ pub(crate) fn command_seeds() -> Vec<Vec<u8>> {
     encoded.iter().cloned().chain([encoded.concat()]).collect()
 }
 
-/// The input is a snapshot; and its parts are the contents of sound pieces of one.
+/// Decodes two snapshots. The first is the input itself. The second consists of valid chunks, with the input's parts as
+/// their payloads.
 pub(crate) fn snapshot(input: &[u8]) {
     decode(input);
     let version = image::Encoder::new(Bytes::new(), Store::default(), 1).next().expect("a first piece");
     let mut bytes = Vec::new();
     for (number, payload) in (0_u32..).zip(parts(input)) {
-        // The letters and the version.
+        // The magic bytes and the version.
         let mut piece = version[..12].to_vec();
         piece.extend(number.to_le_bytes());
         piece.extend(u32::try_from(payload.len()).expect("a part is short").to_le_bytes());
@@ -132,7 +135,7 @@ fn decode(bytes: &[u8]) {
     }
 }
 
-/// Snapshots of what the commands of [`command_seeds`] leave behind.
+/// Returns sample snapshots. Their stores are built by applying the commands from [`command_seeds`].
 pub(crate) fn snapshot_seeds() -> Vec<Vec<u8>> {
     let states = (0..8).map(state);
     states.map(|store| joined(image(store).pieces().map(|piece| piece.slice(PIECE_HEADER_BYTES..)))).collect()
@@ -153,10 +156,11 @@ fn image(store: Store) -> lictor_core::api::snapshot::Image {
     snapshots::image(&meta, store, 200)
 }
 
-/// The input is an archive; and it is the state in a sound one.
+/// Verifies two archives. The first is the input itself. The second is a valid archive that holds the input as its
+/// state.
 pub(crate) fn archive(input: &[u8]) {
     verify(input);
-    verify(&sound_archive(input).expect("memory can be written"));
+    verify(&valid_archive(input).expect("memory can be written"));
 }
 
 fn verify(archive: &[u8]) {
@@ -166,7 +170,7 @@ fn verify(archive: &[u8]) {
     }
 }
 
-fn sound_archive(state: &[u8]) -> std::io::Result<Vec<u8>> {
+fn valid_archive(state: &[u8]) -> std::io::Result<Vec<u8>> {
     let id = Uuid::nil().to_string();
     let meta = archive::Meta { version: archive::VERSION, id, index: 1, term: 1, size: state.len() as u64 };
     let meta = serde_json::to_vec(&meta)?;
@@ -182,12 +186,13 @@ fn sound_archive(state: &[u8]) -> std::io::Result<Vec<u8>> {
     packed.finish()
 }
 
-/// A state of Lictor's, the beginning of one of Consul's, and a whole archive.
+/// Returns three samples: a state in Lictor's format, a complete archive, and the beginning of a state in Consul's
+/// format.
 pub(crate) fn archive_seeds() -> Vec<Vec<u8>> {
     let state: Vec<u8> = image(state(3)).pieces().flatten().collect();
     let mut whole = Vec::new();
     archive::write(&image(self::state(4)), &mut whole).expect("memory can be written");
-    // A map with the last index; then a key with its value.
+    // The state is a MessagePack map with the last index, followed by one KV entry.
     let entry = [&b"\x02\x84\xa3Key\xa1a\xa5Value\xc4\x01v\xabCreateIndex\x05\xabModifyIndex\x06"[..]].concat();
     let consul = [&b"\x82\xa9LastIndex\x09\xa9LastTerm\0\x01"[..], &entry].concat();
     vec![state, whole, consul]

@@ -1,20 +1,19 @@
-//! Whatever comes from outside, under arbitrary input: nothing of it may make an agent panic, hang or take memory without
-//! bound.
+//! Fuzz targets for all external input. No input may make an agent panic, hang or use unbounded memory.
 //!
-//! Each [target](TARGETS) is a function of bytes. `fuzz/run TARGET SECONDS` gives it those that a fuzzer finds, which
-//! learns from the code that each input reaches. `cargo test` replays what is [kept](Target::kept) and changes the
-//! [seeds](Target::seeds) at random, for a moment.
+//! Each [target](TARGETS) is a function that takes bytes. `fuzz/run TARGET SECONDS` runs a target under a
+//! coverage-guided fuzzer. `cargo test` replays the saved [corpus](Target::kept) and briefly runs random mutations of
+//! the [seeds](Target::seeds).
 //!
-//! Where a checksum guards a format, the harness puts it around the input: a hostile peer can do so, too, and a fuzzer
-//! would never get past it.
+//! If a format is protected by a checksum, the harness adds a valid checksum to the input. A hostile peer could do the
+//! same, and a fuzzer would never get past the checksum otherwise.
 //!
-//! | file | what comes from |
+//! | file | contents |
 //! |---|---|
-//! | `peers.rs` | other agents |
-//! | `files.rs` | the disk and archives |
-//! | `clients.rs` | clients of HTTP and DNS |
-//! | `texts.rs` | people who write configurations, rules and durations |
-//! | `owner.rs` | nobody: it owns an agent whose disk and clock are in memory |
+//! | `peers.rs` | targets for input from other agents |
+//! | `files.rs` | targets for input from the disk and from archives |
+//! | `clients.rs` | targets for input from HTTP and DNS clients |
+//! | `texts.rs` | targets for configurations, rules and durations |
+//! | `owner.rs` | a driver for an agent whose disk and clock are in memory |
 
 use std::path::Path;
 
@@ -27,22 +26,23 @@ mod owner;
 mod peers;
 mod texts;
 
-/// A function under test.
+/// A fuzz target.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
-    /// Its name, also that of its file in `fuzz/corpus`.
+    /// The target's name, which is also the name of its file in `fuzz/corpus`.
     pub name: &'static str,
-    /// Takes any bytes, and panics if something is wrong.
+    /// The function under test. It accepts any bytes, and panics if it finds a bug.
     pub run: fn(&[u8]),
-    /// Valid inputs to begin with.
+    /// A function that returns valid inputs for the fuzzer to start from.
     pub seeds: fn() -> Vec<Vec<u8>>,
 }
 
 impl Target {
-    /// Returns what the fuzzer has found and is worth to be tried again: a line of base64 each in `fuzz/corpus`.
+    /// Returns the target's saved corpus, which is stored in a file in `fuzz/corpus`. Each line of the file holds one
+    /// input in base64.
     ///
     /// # Panics
-    /// If a line is malformed.
+    /// Panics if a line is not valid base64.
     #[must_use]
     pub fn kept(&self) -> Vec<Vec<u8>> {
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(self.name);
@@ -65,7 +65,7 @@ pub const TARGETS: [Target; 10] = [
     Target { name: "definitions", run: texts::definitions, seeds: texts::definition_seeds },
 ];
 
-/// Splits an input into parts, each behind its length in two bytes. The last one is what is left.
+/// Splits an input into parts, each prefixed by a two-byte length. The last part is truncated if the input ends early.
 fn parts(mut input: &[u8]) -> Vec<&[u8]> {
     let mut parts = Vec::new();
     while let Some((length, rest)) = input.split_first_chunk() {
@@ -76,7 +76,7 @@ fn parts(mut input: &[u8]) -> Vec<&[u8]> {
     parts
 }
 
-/// The reverse of [`parts`].
+/// Joins parts into one input. This is the inverse of [`parts`].
 fn joined(parts: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Vec<u8> {
     let mut input = Vec::new();
     for part in parts {

@@ -1,4 +1,5 @@
-//! An agent whose disk, clock and network are in memory. All that it wants done is done at once.
+//! A minimal driver for the fuzz targets. The agent's disk, clock and network are in memory, and every operation
+//! completes immediately.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -13,7 +14,7 @@ use lictor_core::recovery::Recovered;
 use lictor_core::rpc::Body;
 use lictor_core::time::Instant;
 
-/// Most steps that an agent gets for a call. Its clock jumps from one to the next.
+/// The maximum number of timeouts to process while waiting for a reply. The clock jumps from one timeout to the next.
 const MAX_STEPS: usize = 200;
 
 pub(crate) struct Owner {
@@ -21,17 +22,17 @@ pub(crate) struct Owner {
     now: Instant,
     last_call: u64,
     replies: VecDeque<(CallId, Reply)>,
-    /// What it has said to other agents.
+    /// The messages that the agent has sent to other agents.
     pub(crate) sent: Vec<Body>,
 }
 
-/// Returns a server's place in the cluster.
+/// Returns the ID and the address of a server.
 pub(crate) fn server(number: u8) -> (PeerId, SocketAddr) {
     (PeerId::numbered(number.into()), SocketAddr::from(([10, 0, 0, number], 8300)))
 }
 
 impl Owner {
-    /// Starts the first of so many servers.
+    /// Starts server 1 of a cluster that has `servers` servers.
     pub(crate) fn new(servers: u8) -> Self {
         let (id, address) = server(1);
         let mut config = Config::new(id, "n1", address);
@@ -47,7 +48,7 @@ impl Owner {
         self.settle();
     }
 
-    /// Lets time go by until the next thing is due.
+    /// Advances the clock to the agent's next timeout, and handles that timeout.
     pub(crate) fn wait(&mut self) {
         if let Some(next) = self.agent.poll_timeout() {
             self.now = self.now.max(next);
@@ -55,7 +56,7 @@ impl Owner {
         }
     }
 
-    /// Makes a call. Returns nothing if there is no reply for long.
+    /// Makes a call and returns its reply, or `None` if there is no reply within `MAX_STEPS` timeouts.
     pub(crate) fn call(&mut self, call: Call) -> Option<Reply> {
         self.last_call += 1;
         let id = CallId(self.last_call);
@@ -72,7 +73,7 @@ impl Owner {
         None
     }
 
-    /// Does what the agent wants done.
+    /// Carries out all of the agent's pending outputs.
     fn settle(&mut self) {
         while let Some(output) = self.agent.poll_output() {
             let input = match output {

@@ -1,4 +1,4 @@
-//! What other agents send: gossip, and messages between agents.
+//! Fuzz targets for input from other agents: gossip packets and RPC messages.
 
 use std::net::SocketAddr;
 
@@ -24,7 +24,8 @@ fn member(number: u8) -> Gossip {
     Gossip::new(Options::default(), identity, Rng::seeded(number.into()), Instant::ZERO).expect("a good identity")
 }
 
-/// Parts are packets, by datagram and by stream in turn, to a member that has a key and to one that has none.
+/// Delivers the input's parts as packets, alternating between datagrams and streams. One receiver has an encryption
+/// key, and the other does not.
 pub(crate) fn gossip(input: &[u8]) {
     let (mut plain, mut sealed) = (member(1), member(2));
     let keyring = Keyring::new([Key::new(&[7; 16]).expect("a key")]).expect("a keyring");
@@ -52,7 +53,7 @@ pub(crate) fn gossip(input: &[u8]) {
     }
 }
 
-/// What members say to each other while they meet.
+/// Returns the packets that three members exchange while they join, fire an event and leave.
 pub(crate) fn gossip_seeds() -> Vec<Vec<u8>> {
     let mut members = [member(1), member(2), member(3)];
     members[1].join(Instant::ZERO, [SocketAddr::from(([10, 0, 0, 1], 8301))]);
@@ -90,19 +91,20 @@ pub(crate) fn gossip_seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Parts are messages in sound frames, from another server to one of three.
+/// Splits the input into parts, and wraps each part in a valid message frame. Delivers the frames to one server of a
+/// three-server cluster.
 pub(crate) fn messages(input: &[u8]) {
     let mut owner = Owner::new(3);
     for part in parts(input) {
         let mut frame = wire::gossip_frame(part).to_vec();
-        // Type of an envelope.
+        // Set the frame type to envelope.
         frame[6] = 0;
         let (header, body) = frame.split_first_chunk().expect("a frame has a header");
         assert_eq!(wire::body_length(header), Ok(part.len()));
         if let Ok(Frame::Envelope(envelope)) = wire::decode_body(header, body) {
             owner.handle(Input::Message(envelope));
         }
-        // Most envelopes are for nobody: the fuzzer can leave them out.
+        // Most random envelopes are misaddressed, so also accept a bare body and wrap it in a valid envelope.
         if let Ok(body) = wire::decode::<Body>(part) {
             owner.handle(Input::Message(envelope(body)));
         }
@@ -124,7 +126,7 @@ fn envelope(body: Body) -> Envelope {
     }
 }
 
-/// What a server says that becomes the leader of one, and of three; and the other messages.
+/// Returns sample messages. They include the messages that a server sends while it campaigns in a three-server cluster.
 pub(crate) fn message_seeds() -> Vec<Vec<u8>> {
     let mut owner = Owner::new(3);
     (0..60).for_each(|_| owner.wait());

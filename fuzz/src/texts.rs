@@ -1,4 +1,4 @@
-//! What people write: rules, durations, definitions of services and checks.
+//! Fuzz targets for text that users write: ACL rules, durations, and definitions of services and checks.
 
 use std::str::from_utf8;
 
@@ -6,7 +6,7 @@ use lictor_core::acl::Policy;
 use lictor_core::{duration, hcl};
 use lictor_http::{definition, parse};
 
-/// Rules of access control and durations.
+/// Parses the input as ACL rules and as a duration, and checks that valid values survive a round trip.
 pub(crate) fn rules(input: &[u8]) {
     let Ok(text) = from_utf8(input) else { return };
     let _ = (Policy::parse_later(text), Policy::check_words(text));
@@ -31,7 +31,7 @@ pub(crate) fn rules_seeds() -> Vec<Vec<u8>> {
     rules.map(|text| text.as_bytes().to_vec()).to_vec()
 }
 
-/// Definitions in HCL and JSON.
+/// Parses the input as HCL, and as a JSON definition of a service or check.
 pub(crate) fn definitions(input: &[u8]) {
     if let Ok(text) = from_utf8(input) {
         let config = hcl::read_config(text);

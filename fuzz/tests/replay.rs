@@ -1,13 +1,14 @@
-//! Replays what a fuzzer has found, and tries seeds that are changed at random, for a moment each.
+//! Replays each fuzz target's seeds and saved corpus, and briefly runs random mutations of the seeds.
 
 use lictor_core::rng::Rng;
 use lictor_fuzz::{TARGETS, Target};
 
-/// Changed inputs for each target.
-const CHANGED: usize = 300;
+/// The number of mutated inputs per target.
+const MUTATIONS: usize = 300;
 
-/// Changes an input as a fuzzer does: bytes, numbers, pieces cut out, doubled or taken from another one.
-fn changed(rng: &mut Rng, seeds: &[Vec<u8>]) -> Vec<u8> {
+/// Mutates a random seed as a fuzzer would: it changes bytes, flips bits, removes or duplicates ranges, or splices in
+/// another seed.
+fn mutate(rng: &mut Rng, seeds: &[Vec<u8>]) -> Vec<u8> {
     let pick = |rng: &mut Rng, below: usize| rng.below(below.max(1) as u64) as usize;
     let mut input = seeds[pick(rng, seeds.len())].clone();
     for _ in 0..=rng.below(4) {
@@ -34,13 +35,13 @@ fn replay(target: Target) {
     assert!(!seeds.is_empty(), "{} has seeds", target.name);
     seeds.iter().cloned().chain(target.kept()).for_each(|input| (target.run)(&input));
     let mut rng = Rng::seeded(1);
-    for _ in 0..CHANGED {
-        (target.run)(&changed(&mut rng, &seeds));
+    for _ in 0..MUTATIONS {
+        (target.run)(&mutate(&mut rng, &seeds));
     }
 }
 
 #[test]
-fn nothing_that_comes_from_outside_does_harm() {
+fn no_fuzz_input_causes_a_panic() {
     std::thread::scope(|threads| {
         for target in TARGETS {
             let running = std::thread::Builder::new().name(target.name.to_owned());

@@ -1,9 +1,9 @@
-//! Writes and reads per second through [`Handle`], without HTTP: one server and three, on a real disk or
-//! in memory.
+//! Measures write and read throughput through [`Handle`], without HTTP. Runs with one server and with three, on a real
+//! disk or in memory.
 //!
 //! `cargo run --release -p lictor-runtime --example bench -- [directory] [seconds] [servers] [callers]`
 //!
-//! The directory decides which disk is measured; without one, or with `-`, nothing is written.
+//! The directory selects the disk to measure. Without a directory, or with `-`, the servers use in-memory storage.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
@@ -105,7 +105,8 @@ fn get(n: u64, consistency: Consistency) -> Call {
     Call::new(kv::Request::Get { key: format!("bench/{:04}", n % 1000).into(), read })
 }
 
-/// Lets callers call one after the other for a while.
+/// Runs `callers` concurrent tasks for the duration `length`. Each task makes one call at a time. Returns the call rate
+/// and the latencies as text.
 async fn run(
     handle: &Handle,
     callers: usize,
@@ -124,7 +125,7 @@ async fn run(
                     handle.call(call(n)).await.expect("the request failed");
                     latencies.push(asked.elapsed());
                     n += 1;
-                    // Reads never wait, and would keep their thread from the other callers.
+                    // Reads never yield, so they would starve the other callers on this thread.
                     if n.is_multiple_of(64) {
                         tokio::task::yield_now().await;
                     }

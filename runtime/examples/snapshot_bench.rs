@@ -1,13 +1,13 @@
-//! The cost of snapshots for writers: PUT latency with three servers on one machine and one disk, undisturbed, while
-//! all three take a snapshot, and while the leader sends one to a fourth server, which joins with an empty disk and
-//! installs it.
+//! Measures the effect of snapshots on PUT latency, with three servers that share one machine and one disk. The
+//! benchmark has three phases. In the first, there are no snapshots. In the second, all three servers take a snapshot.
+//! In the third, a fourth server joins with an empty disk and receives a snapshot from the leader.
 //!
 //! `cargo run --release -p lictor-runtime --example snapshot_bench -- <directory> [keys] [value bytes] [writes/s] [seconds]`
 //!
-//! The directory decides which disk is measured. By default there are a million keys of 1024 bytes, 2000 writes per
-//! second, and 20 seconds of undisturbed load. Each phase is measured twice: at the fixed rate, and with 16 writers
-//! that write as fast as they are answered. A latency counts from when the write was due, so that writes which queue
-//! behind a slow one are not left out. The aim is a p99 of less than 5 times the undisturbed one.
+//! The directory selects the disk to measure. The defaults are a million keys with 1024-byte values, 2000 writes per
+//! second, and 20 seconds of undisturbed load. Each phase is measured twice: at the fixed rate, and with 16 closed-loop
+//! writers. Latency is measured from the time at which a write was due, so it includes the time spent queued behind a
+//! slow write. The goal is a p99 below 5 times the undisturbed p99.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -23,10 +23,10 @@ use lictor_core::raft::Configuration;
 use lictor_runtime::{DataDir, GossipSockets, Handle, Options, Runtime};
 use tokio::task::JoinHandle;
 
-/// Writers of the closed loop, and of the filling.
+/// The number of closed-loop writers. The initial fill uses a multiple of this number.
 const WRITERS: u64 = 16;
 
-/// The servers of the cluster, but for one that joins and leaves.
+/// The number of servers in the cluster, excluding the server that joins and leaves.
 const INITIAL_MEMBERS: usize = 3;
 
 struct Parameters {
@@ -39,9 +39,9 @@ struct Parameters {
 
 #[derive(Clone, Copy)]
 enum Pace {
-    /// So many writes per second, whether or not those before are answered.
+    /// An open loop with this many writes per second, regardless of whether earlier writes have completed.
     Fixed(u64),
-    /// So many writers, each of which writes again when it is answered.
+    /// A closed loop with this many writers, each of which sends its next write when the previous one completes.
     Closed(u64),
 }
 
@@ -114,14 +114,14 @@ async fn fill(handle: &Handle, parameters: &Parameters) {
     }
 }
 
-/// Lets the log grow until a snapshot is begun.
+/// Grows the log until a snapshot starts.
 async fn start_a_snapshot(handle: &Handle, is_taking_snapshot: impl Fn() -> bool) {
     while !is_taking_snapshot() {
         grow(handle).await;
     }
 }
 
-/// Lets the log grow by 2 MiB, and the store by no more than that, however often.
+/// Grows the log by 2 MiB. Repeated calls overwrite the same keys, so the store grows by at most 2 MiB in total.
 async fn grow(handle: &Handle) {
     let value = bytes::Bytes::from(vec![b'g'; 256 << 10]);
     let writes: Vec<_> = (0..8)
@@ -143,7 +143,7 @@ fn put_under(key: String, value: bytes::Bytes) -> Call {
     Call::new(kv::Request::Put { key: key.into(), value, flags: 0, mode: PutMode::Set })
 }
 
-/// Writers at work.
+/// A set of running writers.
 struct Load {
     stop: Arc<AtomicBool>,
     begun: Instant,
@@ -178,7 +178,7 @@ impl Load {
     }
 }
 
-/// Returns a key that is far from the one before it.
+/// Maps a sequence number to a key number, so that consecutive writes go to distant keys.
 fn scattered(n: u64, keys: u64) -> u64 {
     n.wrapping_mul(0x9E37_79B9_7F4A_7C15) % keys
 }
@@ -230,7 +230,7 @@ async fn write_when_answered(
     latencies
 }
 
-/// Measurements of one load, its latencies in order.
+/// The measurements from one run of the writers, with the latencies sorted.
 struct Measurements {
     seconds: f64,
     latencies: Vec<Duration>,
@@ -261,7 +261,7 @@ fn print_row([pace, phase, seconds, rate, median, high, highest, ratio]: [String
     println!("{pace:<14} {phase:<26} {seconds:>8} {rate:>9} {median:>8} {high:>8} {highest:>8} {ratio:>6}");
 }
 
-/// The servers, on one disk.
+/// The servers of the benchmark, which share one disk.
 struct Cluster {
     root: PathBuf,
     addresses: Vec<std::net::SocketAddr>,
@@ -331,14 +331,14 @@ impl Cluster {
         self.directory(n).join("raft/snapshot.new").exists()
     }
 
-    /// Waits until no server takes a snapshot.
+    /// Waits until no server is taking a snapshot.
     async fn wait_for_snapshots(&self) {
         while (0..INITIAL_MEMBERS).any(|n| self.is_taking_snapshot(n)) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 
-    /// Starts another server, on an empty disk.
+    /// Starts another server with an empty data directory.
     fn start_empty(&mut self) -> usize {
         let (n, listener) = (self.servers.len(), TcpListener::bind("127.0.0.1:0").expect("cannot bind a port"));
         self.addresses.push(listener.local_addr().expect("bound"));
@@ -356,7 +356,7 @@ impl Cluster {
         }
     }
 
-    /// Removes a server, with all that it has.
+    /// Removes a server from the cluster, and deletes its data directory.
     async fn leave(&mut self, n: usize, leader: &Handle) {
         let request = operator::Request::RemovePeer(operator::Peer::Id(id(n).0.to_string()));
         leader.call(Call::new(request)).await.expect("cannot remove the server");

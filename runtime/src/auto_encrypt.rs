@@ -1,8 +1,8 @@
-//! The connections of `auto_encrypt`. [`lictor_core::auto_encrypt`] makes the decisions.
+//! The network connections of `auto_encrypt`. The logic is in [`lictor_core::auto_encrypt`].
 //!
-//! A client agent connects to a server's port, sends the byte [`ENTRANCE`], and starts TLS without a certificate of its own.
-//! Each side then sends one message, prefixed by its length. Nothing that arrives on such a connection is read as a message
-//! between agents.
+//! A client agent connects to a server's port, sends the byte [`ENTRANCE`], and starts TLS without a client
+//! certificate. Each side then sends one length-prefixed message. Data on such a connection is never interpreted as a
+//! message between agents.
 
 mod client;
 mod server;
@@ -22,7 +22,8 @@ pub(crate) const ENTRANCE: u8 = b'E';
 /// The timeout for a whole exchange.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The label under which both sides export the TLS secret for proofs of a gossip key.
+/// The label for exporting TLS keying material. Both sides derive the same secret from this label. The secret is used
+/// to prove possession of a gossip key.
 const KEY_PROOF_LABEL: &[u8] = b"EXPORTER-lictor-auto-encrypt";
 
 async fn write_message(stream: &mut (impl AsyncWrite + Unpin), message: &[u8]) -> io::Result<()> {

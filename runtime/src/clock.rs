@@ -1,10 +1,11 @@
-//! The core's clock: nanoseconds since this process started it.
+//! The clock that the driver passes to the engine. It counts nanoseconds since the clock was started.
 
 use lictor_core::time::{Duration, Instant};
 use rustix::time::{ClockId, Timespec, clock_gettime};
 
-/// Monotonic clock that also runs while the machine is suspended (`CLOCK_BOOTTIME`). A leader that was suspended for a
-/// minute must find its lease expired. Otherwise it would answer reads although a new leader has accepted writes.
+/// A monotonic clock that keeps running while the machine is suspended (`CLOCK_BOOTTIME`). A leader that was suspended
+/// for a minute must see that its lease has expired. Otherwise it would serve stale reads after a new leader has
+/// accepted writes.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     origin: Timespec,
@@ -34,7 +35,7 @@ impl Clock {
     }
 }
 
-/// Returns the time since the Unix epoch, or `None` if the system's clock shows an earlier date.
+/// Returns the time since the Unix epoch, or `None` if the system clock is set to an earlier date.
 pub(crate) fn time_of_day() -> Option<Duration> {
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).ok()
 }

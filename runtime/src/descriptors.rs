@@ -1,71 +1,96 @@
-//! The budget of file descriptors: a share for each kind of connection, and a reserve for the agent's own files.
+//! Divides the process's file descriptors. Each kind of connection gets a share, and a reserve is kept for the agent's
+//! files.
 //!
-//! Whoever reaches a port can fill the share behind it, and nothing else. An agent that could not open a file of its log would
-//! have to stop, so all shares together leave `RESERVE` free. The limit of the process is read when a part of the agent starts.
+//! The clients of a port can exhaust only that port's share. The shares together always leave `RESERVE` descriptors
+//! free, because an agent has to stop if it cannot open a log file. Each component reads the process's descriptor limit
+//! when the component starts.
 
 use rustix::process::{Resource, getrlimit};
 
-/// Descriptors that are no connection's: those of the log and other files, of listeners, of health checks and of commands.
+/// The number of descriptors reserved for uses other than connections: the log and other files, listeners, health
+/// checks and commands.
 const RESERVE: usize = 96;
 
-/// Number of parts into which the descriptors are divided. All shares together take [`TAKEN`] of them.
+/// The maximum size of the descriptor reserve, which applies when the process's descriptor limit is high. This size is
+/// enough for all checks and commands that may run at the same time.
+const MAX_RESERVE: usize = 768;
+
+/// The total number of parts in the descriptor budget. The shares together use [`TAKEN`] of these parts.
 const PARTS: usize = 64;
 const TAKEN: usize = 58;
 
-/// Most HTTP connections, whatever the limit is.
+/// The maximum number of HTTP connections, regardless of the descriptor limit.
 const MAX_HTTP: usize = 16_384;
 
-/// A kind of sockets that has a share of all descriptors.
+/// A kind of socket that has a share of the descriptors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Share {
-    /// Connections of clients to the HTTP API, over all its listeners.
+    /// Client connections to the HTTP API, across all listeners.
     Http,
-    /// Connections of other agents to the port for servers.
+    /// Connections from other agents to the server port. Outbound connections borrow from this share when their own
+    /// share is used up.
     Server,
-    /// Connections of other agents to the gossip port, which a client agent uses for all messages.
+    /// Connections from other agents to the LAN gossip port. A client agent receives all of its messages on this port.
     Lan,
-    /// Connections of servers of other datacenters to their gossip port.
+    /// Connections from servers in other datacenters to the WAN gossip port.
     Wan,
-    /// Connections to other agents.
+    /// Outbound connections to other agents.
     Outbound,
-    /// Connections that carry one gossip message each, to members of both pools.
+    /// Outbound connections to members of the LAN or WAN gossip pool. Each connection carries one gossip message.
     Gossip,
-    /// Connections of clients to the DNS port, over all its listeners.
+    /// Client connections to the DNS port, across all listeners.
     Dns,
-    /// Questions about other domains that wait for a recursor.
+    /// Sockets for forwarded DNS queries. Each socket waits for a response from a recursor (an upstream DNS server).
     Recursors,
 }
 
 impl Share {
-    /// All shares, with their parts and the most that each needs.
+    /// The table of all shares. Each row holds the share, the number of parts that it gets, and its maximum size.
     const ALL: [(Self, usize, usize); 8] = [
         (Self::Http, 24, MAX_HTTP),
-        (Self::Server, 8, 4096),
+        (Self::Server, 14, 16_384),
         (Self::Lan, 4, 4096),
         (Self::Wan, 2, 4096),
-        (Self::Outbound, 8, 4096),
+        (Self::Outbound, 2, 4096),
         (Self::Gossip, 2, 128),
         (Self::Dns, 2, 512),
         (Self::Recursors, 8, 4096),
     ];
 
-    /// Returns how many descriptors sockets of this kind may take in this process. At least 1.
+    /// Returns how many descriptors sockets of this kind may use in this process. The result is at least 1.
     #[must_use]
     pub fn size(self) -> usize {
         self.of(limit())
     }
 
-    /// Returns the share of so many descriptors.
+    /// Returns advice for the operator on what to do when this share is used up. The text is a clause for a log
+    /// message.
+    pub(crate) fn remedy(self) -> &'static str {
+        if self.size() < self.of(usize::MAX) {
+            "raise the hard limit on open files (ulimit -Hn, or LimitNOFILE= under systemd) and restart the agent"
+        } else {
+            "the limit is at its maximum, so split the agents into several datacenters"
+        }
+    }
+
+    /// Returns the size of this share for a limit of `limit` descriptors.
     fn of(self, limit: usize) -> usize {
         let (_, parts, most) =
             Self::ALL.into_iter().find(|(share, ..)| *share == self).expect("`Share::ALL` lists every share");
-        // Where the rest would be smaller than the reserve, the shares are.
+        // Shrink the shares if they would leave fewer than `RESERVE` descriptors free.
         let divided = limit.min(limit.saturating_sub(RESERVE).saturating_mul(PARTS) / TAKEN);
-        (divided / PARTS * parts + divided % PARTS * parts / PARTS).clamp(1, most)
+        let mut size = divided / PARTS * parts + divided % PARTS * parts / PARTS;
+        if self == Self::Server {
+            // Only this share grows with the number of client agents, so it gets all remaining descriptors.
+            let others = Self::ALL.iter().filter(|(share, ..)| *share != self).map(|(share, ..)| share.of(limit));
+            size = size.max(limit.saturating_sub(others.sum::<usize>() + MAX_RESERVE));
+        }
+        size.clamp(1, most)
     }
 }
 
-/// Returns how many connections clients of the HTTP API may open. Without recursors, that includes their share.
+/// Returns the maximum number of HTTP API connections. If the agent uses no DNS recursors, HTTP also gets the
+/// descriptors that are set aside for recursors.
 #[must_use]
 pub fn http_connections(asks_recursors: bool) -> usize {
     http_connections_of(limit(), asks_recursors)
@@ -76,7 +101,7 @@ fn http_connections_of(limit: usize, asks_recursors: bool) -> usize {
     (Share::Http.of(limit) + unused).min(MAX_HTTP)
 }
 
-/// Returns one part in `parts` of the descriptors that this process may open: at least 1, and at most `most`.
+/// Returns the process's descriptor limit divided by `parts`. The result is at least 1 and does not exceed `most`.
 #[deprecated(note = "use `descriptors::Share`, which divides the open file limit among all uses without exceeding it")]
 #[must_use]
 pub fn share_of_files(parts: usize, most: usize) -> usize {
@@ -94,8 +119,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_leave_the_reserve_whatever_the_limit_is() {
-        for limit in [128, 200, 256, 1000, 1024, 4096, 65_536, 1 << 20, usize::MAX] {
+    fn shares_leave_the_reserve_for_any_limit() {
+        for limit in [128, 200, 256, 1000, 1024, 4096, 20_000, 65_536, 1 << 20, usize::MAX] {
             let taken: usize = Share::ALL.iter().map(|(share, ..)| share.of(limit)).sum();
             assert!(limit - taken >= RESERVE.min(limit - Share::ALL.len()), "{taken} of {limit} are taken");
             let of_clients =
@@ -109,7 +134,21 @@ mod tests {
     #[test]
     fn common_limits_give_round_shares() {
         assert_eq!([false, true].map(|recursors| http_connections_of(1024, recursors)), [512, 384]);
-        assert_eq!((Share::Server.of(1024), Share::Lan.of(1024), Share::Recursors.of(1024)), (128, 64, 128));
-        assert_eq!((http_connections_of(1 << 20, true), Share::Server.of(1 << 20)), (MAX_HTTP, 4096));
+        assert_eq!((Share::Server.of(1024), Share::Lan.of(1024), Share::Recursors.of(1024)), (224, 64, 128));
+        assert_eq!((http_connections_of(1 << 20, true), Share::Server.of(1 << 20)), (MAX_HTTP, 16_384));
+    }
+
+    #[test]
+    fn five_thousand_client_agents_fit_into_20_000_files() {
+        // One connection per client agent plus 20% leaves capacity for reconnects and for the other servers.
+        assert_eq!(Share::Server.of(20_000), 6092);
+        assert_eq!(http_connections_of(20_000, false), 10_000);
+    }
+
+    #[test]
+    fn higher_limit_never_shrinks_the_server_port() {
+        for limit in (1024..70_000).step_by(PARTS) {
+            assert!(Share::Server.of(limit + PARTS) >= Share::Server.of(limit), "{limit}");
+        }
     }
 }

@@ -15,15 +15,15 @@ use crate::error::describe;
 use crate::process::{Group, shell};
 use crate::task_tracker::TaskTracker;
 
-/// The script that leads the process group. It runs the command `$1` with the shell `$0`, reports the exit code on standard
-/// error, and kills the group. The agent could not safely kill background processes itself after it has reaped the leader,
-/// because the group's ID may have been reused by then.
+/// The shell script that leads the process group. The script runs the command `$1` with the shell `$0`, reports the
+/// exit code on standard error, and then kills the group. The agent cannot safely kill the group itself, because the
+/// group's ID may be reused once the agent has reaped the leader.
 const SUPERVISOR: &str = r#""$0" -c "$1"; printf '\nlictor-exit-code=%d\n' "$?" >&2; kill -s KILL 0"#;
 
-/// The text before the exit code in the report of [`SUPERVISOR`].
+/// The text that precedes the exit code in the output of [`SUPERVISOR`].
 const EXIT_CODE: &str = "\nlictor-exit-code=";
 
-/// The most bytes of standard error that are quoted in a failure.
+/// The maximum number of bytes of standard error that an error message quotes.
 const QUOTED_BYTES: usize = 512;
 
 /// Runs a command in the background, and sends the result to the agent.
@@ -48,7 +48,7 @@ async fn run(tasks: &TaskTracker, command: &str, limit: Duration) -> Result<Byte
     }
 }
 
-/// Starts a command, and returns its standard output and standard error once both are closed.
+/// Starts a command, and returns its standard output and standard error once both streams are closed.
 async fn collect(tasks: &TaskTracker, command: &str) -> Result<(Vec<u8>, Vec<u8>), String> {
     let failed = |error: io::Error| format!("could not be started: {}", describe(&error));
     let ((output, stdout), (errors, stderr)) = (io::pipe().map_err(failed)?, io::pipe().map_err(failed)?);
@@ -59,7 +59,7 @@ async fn collect(tasks: &TaskTracker, command: &str) -> Result<(Vec<u8>, Vec<u8>
 }
 
 async fn read(reader: io::PipeReader) -> Result<Vec<u8>, String> {
-    let failed = |error: io::Error| format!("has output that cannot be read: {}", describe(&error));
+    let failed = |error: io::Error| format!("produced output that could not be read: {}", describe(&error));
     let reader = pipe::Receiver::from_owned_fd(reader.into()).map_err(failed)?;
     let mut bytes = Vec::new();
     reader.take(MAX_OUTPUT_BYTES as u64 + 1).read_to_end(&mut bytes).await.map_err(failed)?;

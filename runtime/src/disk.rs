@@ -1,5 +1,6 @@
-//! The disk: one thread carries out the agent's writes in order, many with one sync (group commit), and another one its
-//! file tasks. An agent that keeps everything in memory has no threads, and its writes are acknowledged at once.
+//! The two disk threads. The log thread performs the agent's log writes in order, and syncs many writes at once (group
+//! commit). The other thread performs file tasks, which change files other than the raft log. An agent with in-memory
+//! storage has no disk threads, and its writes are acknowledged immediately.
 
 mod background_files;
 mod ballast;
@@ -23,31 +24,32 @@ pub(crate) use files::Files;
 pub use system::FilesError;
 pub(crate) use system::{create_directory, is_full, parent, sync_directory};
 
-use crate::event::Event;
+use crate::event::{Event, Inline};
 use crate::panic_abort;
 
-/// Most tasks that share one sync, so that the first of many does not wait for the last.
+/// The maximum number of tasks that share one sync. It bounds the latency of the first task in a batch.
 const BATCH: usize = 1024;
 
-/// Pause before a write that found the disk full is tried again.
+/// The delay before retrying a write that failed because the disk was full.
 const FULL_DISK_PAUSE: Duration = Duration::from_millis(100);
 
-/// Pause between two attempts to restore the ballast.
+/// The delay between attempts to recreate the ballast file. That file is deleted to free space when the disk is full.
 const BALLAST_PAUSE: Duration = Duration::from_secs(1);
 
-/// Limit on the bytes of the log and its snapshots, preallocated space included. It applies besides the limits of the
-/// system. An agent that reaches it behaves as with a full disk. The limit can be changed while the agent runs.
+/// A limit on the total size of the log and its snapshots, including preallocated space. The quota applies in addition
+/// to the system's limits. An agent that reaches the quota behaves as if the disk were full. The quota can be changed
+/// while the agent runs.
 #[derive(Clone, Debug)]
 pub struct Quota(Arc<AtomicU64>);
 
 impl Quota {
-    /// Returns a limit of so many bytes.
+    /// Creates a quota of `bytes` bytes.
     #[must_use]
     pub fn new(bytes: u64) -> Self {
         Self(Arc::new(AtomicU64::new(bytes)))
     }
 
-    /// Changes the limit. Space that is already reserved stays.
+    /// Changes the limit. Space that is already reserved remains reserved.
     pub fn set(&self, bytes: u64) {
         self.0.store(bytes, Ordering::Relaxed);
     }
@@ -66,32 +68,32 @@ impl Default for Quota {
     }
 }
 
-/// Work for the disk thread.
+/// A task for the log thread.
 pub(crate) enum Task {
-    /// Operations to be made durable.
+    /// File operations to make durable.
     Write(Write),
-    /// Space to be reserved.
+    /// A request to reserve space for a file.
     Reserve {
         file: FileName,
-        /// File size after the reservation.
+        /// The file size after the reservation.
         size: u64,
     },
-    /// File to be closed, because a file task removes or replaces it.
+    /// A request to close a file, because a file task is about to remove or replace that file.
     Close(FileName),
 }
 
-/// The agent's side of the connection to its disk.
+/// The handle through which the agent's thread submits work to its storage.
 pub(crate) enum DiskLink {
-    /// Nothing is stored, so every task is done at once. The answers wait here for the agent's thread, which saves two
-    /// context switches per write.
+    /// In-memory storage, which completes every task immediately. The completions are queued here instead of being sent
+    /// from another thread, which saves two context switches per write.
     Memory(Vec<Input>),
-    /// One thread writes the log, another one carries out file tasks. Both answer through the agent's event queue.
+    /// The channels to the log thread and the file task thread. Both threads respond through the agent's event queue.
     Threads(Sender<Task>, Sender<Job>),
 }
 
-// A disk thread that fails ends the process, so errors of these channels need no handling.
+// A failing disk thread terminates the process, so send errors on these channels need no handling.
 impl DiskLink {
-    /// Submits a task to the log's thread.
+    /// Submits a task to the log thread.
     pub(crate) fn submit(&mut self, task: Task) {
         match (self, task) {
             (Self::Memory(answers), Task::Write(write)) => answers.push(Input::Persisted(write.seq)),
@@ -118,7 +120,7 @@ impl DiskLink {
         }
     }
 
-    /// Returns the answers of in-memory storage.
+    /// Removes and returns the queued completions of in-memory storage.
     pub(crate) fn take_answers(&mut self) -> Vec<Input> {
         match self {
             Self::Memory(answers) => std::mem::take(answers),
@@ -127,22 +129,34 @@ impl DiskLink {
     }
 }
 
-/// Threads that own the files.
+/// The threads that own the files.
 pub(crate) struct DiskThreads {
-    /// Set to discard what is still queued.
+    /// A flag that makes the threads discard their queued tasks.
     abort: Arc<AtomicBool>,
     threads: [JoinHandle<()>; 2],
 }
 
 impl DiskThreads {
-    /// Starts the threads. Each one ends once its queue is empty and the link is dropped. The lock of the data
-    /// directory is released when both have ended.
-    pub(crate) fn start(files: Files, events: Sender<Event>) -> std::io::Result<(DiskLink, Self)> {
+    /// Starts the disk threads. Each thread exits once the `DiskLink` has been dropped and the thread's queue is empty.
+    /// The data directory's lock is released when both threads have exited.
+    pub(crate) fn start(
+        files: Files,
+        events: Sender<Event>,
+        inline: Option<Arc<dyn Inline>>,
+    ) -> std::io::Result<(DiskLink, Self)> {
         let (link, tasks) = channel();
         let abort = Arc::new(AtomicBool::new(false));
         let (file_tasks, background) = file_tasks::start(files.background(), events.clone(), abort.clone())?;
-        let worker =
-            Worker { files, tasks, pending: VecDeque::new(), events, abort: abort.clone(), lacks_space: false };
+        let worker = Worker {
+            files,
+            tasks,
+            pending: VecDeque::new(),
+            events,
+            inline,
+            answers: 0,
+            abort: abort.clone(),
+            lacks_space: false,
+        };
         let log = Builder::new().name("lictor-disk".to_owned()).spawn(move || {
             let _guard = panic_abort::AbortOnPanic("the disk thread");
             worker.run();
@@ -150,16 +164,16 @@ impl DiskThreads {
         Ok((DiskLink::Threads(link, file_tasks), Self { abort, threads: [log, background] }))
     }
 
-    /// Makes the threads discard what is still queued.
+    /// Makes the threads discard their queued tasks.
     pub(crate) fn abort(&self) {
         self.abort.store(true, Ordering::Release);
     }
 
-    /// Waits until the threads end. They carry out what is queued first, unless they were aborted or the log finds the
-    /// disk full.
+    /// Waits for the threads to exit. The threads normally finish their queued tasks first. They skip those tasks if
+    /// they were aborted or the log's disk is full.
     pub(crate) fn join(self) {
         for thread in self.threads {
-            // A panic has ended the process already.
+            // A panic would already have terminated the process.
             let _ = thread.join();
         }
     }
@@ -168,11 +182,16 @@ impl DiskThreads {
 struct Worker {
     files: Files,
     tasks: Receiver<Task>,
-    /// Tasks that were received but not started.
+    /// The tasks that were received but have not started.
     pending: VecDeque<Task>,
     events: Sender<Event>,
+    /// The hook that lets this thread run the agent while the agent is idle.
+    inline: Option<Arc<dyn Inline>>,
+    /// The number of inputs that this thread has sent to the agent. This count ensures that an input handled on this
+    /// thread never overtakes a queued input.
+    answers: u64,
     abort: Arc<AtomicBool>,
-    /// Whether the agent was last told that the disk has no space.
+    /// Whether the last report to the agent said that the disk is full.
     lacks_space: bool,
 }
 
@@ -189,7 +208,8 @@ impl Worker {
         }
     }
 
-    /// Waits for a task, and meanwhile notices when the disk has space again. Returns `None` once the agent has stopped.
+    /// Waits for the next task. While the disk is full, also checks periodically whether space is available again.
+    /// Returns `None` once the agent has stopped.
     fn next_task(&mut self) -> Option<Task> {
         loop {
             self.report_space(!self.lacks_space || self.files.restore_ballast());
@@ -203,14 +223,15 @@ impl Worker {
         }
     }
 
-    /// Tells the agent whether the disk has space, if that has changed.
+    /// Reports to the agent whether the disk has free space. Does nothing if the status is unchanged since the last
+    /// report.
     fn report_space(&mut self, is_available: bool) {
         if std::mem::replace(&mut self.lacks_space, !is_available) == is_available {
             self.answer(Input::DiskSpace { is_available });
         }
     }
 
-    /// Carries out all queued tasks, and syncs once.
+    /// Performs a batch of queued tasks, and syncs once.
     fn commit(&mut self, first: Task) -> Result<(), FilesError> {
         let mut last = None;
         let mut next = Some(first);
@@ -224,9 +245,10 @@ impl Worker {
             match task {
                 Task::Write(write) => {
                     for op in write.ops {
-                        self.retry_lost(&unsynced, |files| files.apply(&op))?;
+                        self.retry_rewriting_unsynced(&unsynced, |files| files.apply(&op))?;
                         if let FileOp::Remove { file } | FileOp::Rename { file, .. } = &op {
-                            // This was durable at once, with all that was written to the file before.
+                            // Removals and renames are durable immediately, together with all earlier writes to the
+                            // file.
                             unsynced.retain(|earlier: &FileOp| earlier.file() != file);
                         } else {
                             unsynced.push(op);
@@ -242,16 +264,21 @@ impl Worker {
             }
         }
         if let Some(seq) = last {
-            self.retry_lost(&unsynced, Files::sync)?;
-            self.answer(Input::Persisted(seq));
+            self.retry_rewriting_unsynced(&unsynced, Files::sync)?;
+            if self.inline.as_ref().is_some_and(|inline| inline.try_persisted(seq, self.answers)) {
+                self.answers += 1;
+            } else {
+                self.answer(Input::Persisted(seq));
+            }
         }
         Ok(())
     }
 
-    /// Carries out an action. File systems of other machines, and quotas, may tell only at a sync that there is no space. What
-    /// is `unsynced` may be lost then, and is written again before the next attempt: another sync alone would report what was
-    /// dropped as safe.
-    fn retry_lost(
+    /// Runs `action`. If a sync runs out of space, writes the `unsynced` operations again and then retries `action`.
+    ///
+    /// Network file systems and quotas sometimes do not report a lack of space until a sync. The unsynced data may be
+    /// lost at that point. Retrying only the sync would falsely report that data as durable.
+    fn retry_rewriting_unsynced(
         &mut self,
         unsynced: &[FileOp],
         mut action: impl FnMut(&mut Files) -> Result<(), FilesError>,
@@ -271,9 +298,9 @@ impl Worker {
         done
     }
 
-    /// Repeats an action until there is space for it. Writes may arrive faster than space can be reserved for them, and
-    /// then find the disk full. They wait: nothing becomes durable, and so nothing is acknowledged, until there is
-    /// space again.
+    /// Retries `action` until the disk has enough space. A write can find the disk full if writes arrive faster than
+    /// space is reserved. Such a write waits here, so nothing becomes durable or is acknowledged until space is
+    /// available again.
     fn retry_while_full(
         &mut self,
         mut action: impl FnMut(&mut Files) -> Result<(), FilesError>,
@@ -292,7 +319,8 @@ impl Worker {
         }
     }
 
-    /// Tells the agent to accept no more writes, frees the ballast, and refuses reservations for a short time.
+    /// Handles a full disk. Makes the agent stop accepting writes, deletes the ballast file to free space, and rejects
+    /// space reservations for a short time.
     fn refuse_reservations(&mut self) {
         self.report_space(false);
         self.files.release_ballast();
@@ -301,24 +329,26 @@ impl Worker {
             let left = until.saturating_duration_since(Instant::now());
             match self.tasks.recv_timeout(left) {
                 Ok(Task::Reserve { file, size }) => self.answer(Input::Reserved { file, size, granted: false }),
-                // This may free the space that the write needs.
+                // Closing a removed file may free the space that the write needs.
                 Ok(Task::Close(file)) => self.files.close(&file),
                 Ok(write) => self.pending.push_back(write),
                 Err(RecvTimeoutError::Timeout) => return,
-                // The agent has stopped. Nobody relies on its unacknowledged writes.
+                // The agent has stopped, so no client relies on its unacknowledged writes.
                 Err(RecvTimeoutError::Disconnected) => return self.abort.store(true, Ordering::Release),
             }
         }
     }
 
-    fn answer(&self, input: Input) {
-        // A stopped agent needs no answer.
+    fn answer(&mut self, input: Input) {
+        self.answers += 1;
+        // A stopped agent needs no response.
         let _ = self.events.send(Event::Input(input));
     }
 }
 
-/// Ends the process. A sync that failed for another reason than lack of space is never tried again: the system may have
-/// dropped the pages that it could not write, and a second sync would report them as safe.
+/// Terminates the process after a disk error. A failed sync is retried only if the cause was a lack of space. After
+/// other failures, the kernel may have dropped the unwritten pages, and a second sync would falsely report them as
+/// durable.
 fn stop_process(error: &FilesError) -> ! {
     panic_abort::stop(&format!("{error}: stopping the agent. All acknowledged writes are safe on disk"))
 }

@@ -1,17 +1,17 @@
-//! The owner of the agent: one thread that feeds all pending inputs, carries out the outputs, and sleeps until the next
-//! event or the agent's next timeout. It makes no decisions.
+//! The production driver: feeds batches of events to the agent and carries out its outputs. The driver makes no
+//! decisions. `inline.rs` chooses the thread that runs each batch.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
 
 use lictor_core::agent::{Agent, View};
 use lictor_core::api::{Error, Reply};
 use lictor_core::exec::child;
 use lictor_core::gossip::Transmit;
 use lictor_core::id::{CallId, WriteSeq};
-use lictor_core::io::{Input, Output};
+use lictor_core::io::{BackgroundTask, Input, Output};
 use lictor_core::store::Store;
 use lictor_core::time::{Duration, Instant};
 use tokio::sync::oneshot;
@@ -24,39 +24,48 @@ use crate::io::Io;
 use crate::notices::NoticeLog;
 use crate::statistics::Observer;
 
-/// Most inputs in one batch, so that the first of many callers does not wait for the last.
-const BATCH: usize = 1024;
+/// The maximum number of inputs in one batch. It bounds the latency of the first call in a batch.
+pub(crate) const BATCH: usize = 1024;
 
-/// How long a stopping agent waits for writes that the disk already has.
+/// How long a stopping agent waits for writes that were already submitted to the disk.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a stopping agent waits for what others do: the leader answers writes, and commands end.
+/// The shutdown timeout for unfinished work. A stopping agent waits this long for the leader to reply to pending
+/// writes, and for running commands to exit.
 const FINISH_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How often the agent is told the time of day, which may be set while it runs.
+/// How often the driver sends the wall-clock time to the agent. Updates are needed because the system clock can be
+/// adjusted while the agent runs.
 const TIME_OF_DAY_EVERY: Duration = Duration::from_secs(5);
 
-/// State that the agent's thread owns.
+/// The state that the agent's thread owns.
 pub(crate) struct Driver {
     agent: Agent,
-    events: Receiver<Event>,
+    /// The time of the agent's next timeout. It is updated at the end of each batch.
+    timeout: Instant,
+    next_time_of_day: Instant,
     shared: Arc<Shared>,
     disk: DiskLink,
+    /// The number of inputs that the agent has received from the log writer thread.
+    log_inputs: u64,
     io: Io,
-    callers: HashMap<CallId, oneshot::Sender<Reply>>,
-    /// The replies of this batch. They leave last: each wakes a thread, which may take this one's processor.
+    callers: HashMap<CallId, oneshot::Sender<Reply>, BuildHasherDefault<CounterHasher>>,
+    /// The replies of the current batch. They are sent last, because each reply wakes a thread that may preempt the
+    /// agent's thread.
     replies: Vec<(oneshot::Sender<Reply>, Reply)>,
-    /// Views that were replaced. Nobody should wait while they are freed.
+    /// Outdated views that are waiting to be dropped. They are dropped after the replies are sent, so that no caller
+    /// has to wait while the memory is freed.
     old_views: Vec<Arc<View>>,
     notices: NoticeLog,
     observer: Observer,
-    /// The last write that was submitted to the disk, and the last one that is known to be durable.
+    /// The last write that was submitted to the disk. `durable` is the last write that is known to be durable.
     written: WriteSeq,
     durable: WriteSeq,
     stopping: Option<Stopping>,
 }
 
-/// State of an agent that is stopping: it waits for these writes, and for what is unfinished, each until its deadline.
+/// The state of a graceful shutdown. `finished_by` is the deadline for unfinished work. All disk writes up to `flushed`
+/// must become durable by the deadline `at_latest`.
 #[derive(Clone, Copy)]
 struct Stopping {
     flushed: WriteSeq,
@@ -64,17 +73,37 @@ struct Stopping {
     at_latest: Instant,
 }
 
+/// Hasher for call IDs. They come from a counter, so no client can choose colliding IDs.
+#[derive(Default)]
+struct CounterHasher(u64);
+
+impl Hasher for CounterHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|byte| self.write_u64(u64::from(*byte)));
+    }
+
+    fn write_u64(&mut self, word: u64) {
+        self.0 = (self.0 ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
 impl Driver {
-    pub(crate) fn new(agent: Agent, events: Receiver<Event>, shared: Arc<Shared>, disk: DiskLink, io: Io) -> Self {
+    pub(crate) fn new(agent: Agent, shared: Arc<Shared>, disk: DiskLink, io: Io) -> Self {
         Self {
             notices: NoticeLog::new(agent.store()),
             observer: Observer::new(&agent),
             agent,
-            events,
+            timeout: Instant::ZERO,
+            next_time_of_day: Instant::ZERO,
             shared,
             disk,
+            log_inputs: 0,
             io,
-            callers: HashMap::new(),
+            callers: HashMap::default(),
             replies: Vec::new(),
             old_views: Vec::new(),
             written: WriteSeq::default(),
@@ -83,63 +112,69 @@ impl Driver {
         }
     }
 
-    /// Runs the agent. Returns once it is told to stop. Callers that still wait for an answer then receive
-    /// [`Error::ShuttingDown`], or hear that their write may have taken place.
-    pub(crate) fn run(mut self) {
-        let mut batch = Vec::with_capacity(BATCH);
-        let mut next_time_of_day = Instant::ZERO;
-        // This starts the recording of operations.
+    /// Carries out the outputs of a new agent.
+    pub(crate) fn start(&mut self) {
+        // The first call enables the recording of operations.
         drop(self.agent.drain_operations());
         self.drain_outputs();
-        while !self.has_stopped() {
-            self.collect(&mut batch);
-            // The clock is read after the batch is complete, so that no event in it is later than the time that the
-            // agent sees.
-            let now = self.shared.clock.now();
-            if now >= next_time_of_day
-                && let Some(time) = clock::time_of_day()
-            {
-                next_time_of_day = now + TIME_OF_DAY_EVERY;
-                self.agent.handle_input(now, Input::TimeOfDay(time));
-            }
-            for event in batch.drain(..) {
-                if !self.feed(now, event) {
-                    return;
-                }
-            }
-            if self.agent.poll_timeout().is_some_and(|due| due <= now) {
-                self.agent.handle_input(now, Input::Timeout);
-            }
-            self.drain_outputs();
-            self.observer.observe_batch((now, self.shared.clock.now()), &mut self.agent, self.written, self.durable);
+    }
+
+    /// Feeds a batch of events to the agent and carries out the outputs. Returns false if the agent must stop
+    /// immediately.
+    pub(crate) fn run_batch(&mut self, batch: impl IntoIterator<Item = Event>) -> bool {
+        // Read the clock after collecting the batch, so that the time passed to the agent is not earlier than any event
+        // in the batch.
+        let now = self.shared.clock.now();
+        if now >= self.next_time_of_day
+            && let Some(time) = clock::time_of_day()
+        {
+            self.next_time_of_day = now + TIME_OF_DAY_EVERY;
+            self.agent.handle_input(now, Input::TimeOfDay(time));
         }
+        for event in batch {
+            if !self.feed(now, event) {
+                return false;
+            }
+        }
+        if self.timeout <= now {
+            self.agent.handle_input(now, Input::Timeout);
+        }
+        self.drain_outputs();
+        self.observer.observe_batch((now, self.shared.clock.now()), &mut self.agent, self.written, self.durable);
+        true
+    }
+
+    /// Returns the deadline for running the next batch. The batch must run then even if no event has arrived.
+    pub(crate) fn next_wake(&self) -> Instant {
+        let Some(Stopping { finished_by, at_latest, .. }) = self.stopping else { return self.timeout };
+        self.timeout.min(if self.shared.clock.now() < finished_by { finished_by } else { at_latest })
+    }
+
+    /// Returns whether the agent has no work in progress, apart from blocked queries.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.written == self.durable && self.agent.open_calls().1 == 0 && self.has_no_backlog()
+    }
+
+    /// Returns whether the agent is waiting only for the write `seq`, with at most one open call. `queued` is the
+    /// number of inputs that the disk thread has sent, and the agent must have received all of them.
+    pub(crate) fn awaits_only(&self, seq: WriteSeq, queued: u64) -> bool {
+        (self.written, self.log_inputs) == (seq, queued) && self.agent.open_calls().1 <= 1 && self.has_no_backlog()
+    }
+
+    /// Returns whether the agent is running and has left no work for the next batch.
+    fn has_no_backlog(&self) -> bool {
+        self.stopping.is_none() && self.timeout > Instant::ZERO
+    }
+
+    /// Fails the open calls of a stopped agent. Each call gets [`Error::ShuttingDown`], or an error saying that its
+    /// write may have been applied.
+    pub(crate) fn finish(mut self) {
         for (id, caller) in self.callers.drain() {
             let _ = caller.send(Err(self.agent.shutdown_error(id)));
         }
     }
 
-    /// Sleeps until an event arrives or the agent has a timeout, then takes all pending events.
-    fn collect(&self, batch: &mut Vec<Event>) {
-        let now = self.shared.clock.now();
-        let stops = self.stopping.map(|stopping| match stopping.finished_by {
-            by if now < by => by,
-            _ => stopping.at_latest,
-        });
-        let wake = [self.agent.poll_timeout(), stops];
-        let first = match wake.into_iter().flatten().min() {
-            Some(deadline) => self.events.recv_timeout(self.shared.clock.until(deadline)),
-            None => self.events.recv().map_err(|_| RecvTimeoutError::Disconnected),
-        };
-        match first {
-            Ok(event) => batch.push(event),
-            Err(RecvTimeoutError::Timeout) => {}
-            // All senders are gone.
-            Err(RecvTimeoutError::Disconnected) => batch.push(Event::Abort),
-        }
-        batch.extend(self.events.try_iter().take(BATCH - batch.len()));
-    }
-
-    /// Feeds one event to the agent. Returns false if the agent must stop at once.
+    /// Feeds one event to the agent. Returns `false` if the agent must stop immediately.
     fn feed(&mut self, now: Instant, event: Event) -> bool {
         match event {
             Event::Call { caller, .. } if self.stopping.is_some() => {
@@ -156,20 +191,23 @@ impl Driver {
                 self.agent.handle_input(now, input);
                 drop(share);
             }
+            Event::Wake => {}
             Event::Input(input) => {
+                self.log_inputs +=
+                    u64::from(matches!(input, Input::Persisted(_) | Input::Reserved { .. } | Input::DiskSpace { .. }));
                 match &input {
                     Input::Hangup { id } => {
                         self.callers.remove(id);
                     }
                     Input::Persisted(seq) => self.durable = *seq,
                     Input::Child { id, event: child::Event::Ended(_) } => self.io.children.remove(*id),
-                    // The check was cancelled after it had ended.
+                    // The check was cancelled after it had already finished.
                     Input::CheckDone { id, .. } if !self.io.checks.ended(*id) => return true,
                     _ => {}
                 }
                 self.agent.handle_input(now, input);
             }
-            // Whoever has asked may have gone.
+            // The requester may no longer be waiting.
             Event::Statistics(asker) => drop(asker.send(self.observer.statistics(&self.agent))),
             Event::Shutdown => {
                 let (finished_by, at_latest) = (now + FINISH_TIMEOUT, now + FLUSH_TIMEOUT);
@@ -180,7 +218,7 @@ impl Driver {
         true
     }
 
-    /// Carries out all outputs of the agent. In-memory storage answers at once, which may cause further outputs.
+    /// Performs all outputs of the agent. In-memory storage responds immediately, which may produce further outputs.
     fn drain_outputs(&mut self) {
         loop {
             while let Some(output) = self.agent.poll_output() {
@@ -193,6 +231,7 @@ impl Driver {
             self.finish_batch();
             let answers = self.disk.take_answers();
             if answers.is_empty() {
+                self.timeout = self.agent.poll_timeout().unwrap_or(Instant::NEVER);
                 return;
             }
             let now = self.shared.clock.now();
@@ -205,19 +244,23 @@ impl Driver {
         }
     }
 
-    /// Sends the messages and the replies that were collected.
+    /// Sends the buffered messages and replies.
     fn finish_batch(&mut self) {
         self.io.peers.flush();
         for (caller, reply) in self.replies.drain(..) {
-            // A caller that has just left has already sent a hang-up.
-            let _ = caller.send(reply);
+            // If the caller has just disconnected, it has already sent `Input::Hangup`.
+            if let Err(Ok(response)) = caller.send(reply)
+                && response.is_long()
+            {
+                self.io.run_in_background(BackgroundTask::free(response));
+            }
         }
         self.old_views.clear();
     }
 
     fn carry_out(&mut self, output: Output) {
         match output {
-            // Outputs are carried out in order, so a view is always out before the replies that follow it.
+            // Outputs are performed in order, so a view is always published before the replies that follow it.
             Output::Publish(view) => {
                 self.notices.log_restoration(&view);
                 self.notices.log_tokens(&view);
@@ -236,7 +279,7 @@ impl Driver {
             Output::Job(job) => self.disk.submit_file_task(job),
             Output::Discard(store) => drop_in_background(store),
             Output::Reserve { file, size } => self.disk.submit(Task::Reserve { file, size }),
-            Output::MessageAbroad { to, datacenter, envelope } => self.io.peers.send_abroad(to, &datacenter, envelope),
+            Output::MessageAbroad { to, datacenter, envelope } => self.io.peers.send_remote(to, &datacenter, envelope),
             Output::Datagram { to, bytes } => self.io.lan.send(&Transmit::Datagram { to, bytes }),
             Output::Stream { to, bytes } => self.io.lan.send(&Transmit::Stream { to, bytes }),
             Output::Wan(transmit) => {
@@ -247,6 +290,7 @@ impl Driver {
             Output::Resolve { name } => self.io.resolve(name),
             Output::Discover { command } => self.io.discover(command),
             Output::ReadFile { file, limit } => self.io.read_file(file, limit),
+            Output::Background(task) => self.io.run_in_background(task),
             Output::Fetch(fetch) => self.io.fetcher.start(fetch),
             Output::RunCheck(check) => self.io.checks.start(check),
             Output::CancelCheck(id) => self.io.checks.cancel(id),
@@ -261,8 +305,9 @@ impl Driver {
         }
     }
 
-    /// Returns whether the agent was told to stop and has no writes in flight.
-    fn has_stopped(&self) -> bool {
+    /// Returns whether a requested shutdown is complete. It is complete once all writes are durable or the deadline has
+    /// passed.
+    pub(crate) fn has_stopped(&self) -> bool {
         self.stopping.is_some_and(|stopping| {
             let now = self.shared.clock.now();
             let is_finished = !self.agent.has_unfinished() && self.agent.has_marked(stopping.flushed);
@@ -281,18 +326,18 @@ impl Driver {
     }
 }
 
-/// Refuses further calls, then tells the agent's thread to stop.
+/// Rejects further calls, and then signals the agent's thread to stop.
 pub(crate) fn stop(shared: &Shared, events: &std::sync::mpsc::Sender<Event>, how: Event) {
     shared.closed.store(true, Ordering::Release);
-    // Without a receiver, the thread has already stopped.
+    // If the send fails, the thread has already stopped.
     let _ = events.send(how);
 }
 
-/// Drops a store on a thread of its own, because freeing its memory takes a while. This is too rare for a permanent
-/// thread.
+/// Drops a store on a new thread, because freeing its memory is slow. Stores are dropped too rarely to justify a
+/// permanent thread.
 fn drop_in_background(store: Box<Store>) {
     let dropping = std::thread::Builder::new().name("lictor-drop".to_owned()).spawn(move || drop(store));
-    // Without a thread the store is dropped here.
+    // If the thread cannot be started, the store is dropped on this thread.
     dropping
         .map_or_else(|error| tracing::debug!("cannot start a thread to free memory in the background: {error}"), drop);
 }

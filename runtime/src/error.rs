@@ -1,4 +1,4 @@
-//! Errors that prevent an agent from starting, written for its operator.
+//! Errors that prevent an agent from starting. The messages are meant for operators.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,10 +8,10 @@ use lictor_core::wal::Corrupt;
 
 use crate::disk::FilesError;
 
-/// Reason why an agent could not be started.
+/// The reason why an agent could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Another process holds the lock.
+    /// Another process holds the data directory's lock.
     #[error(
         "the data directory {} is in use by another agent{}: stop that agent, or choose another directory",
         path.display(),
@@ -20,30 +20,30 @@ pub enum StartError {
     Locked {
         /// The data directory.
         path: PathBuf,
-        /// The process that wrote the lock file, if its ID could be read.
+        /// The ID of the process that wrote the lock file, if it could be read.
         pid: Option<u32>,
     },
     /// A system call failed.
     #[error("cannot {doing} {}: {source}", path.display())]
     Io {
-        /// The attempted operation, as in "cannot … the file".
+        /// The attempted operation, as a verb phrase that follows "cannot" in the error message.
         doing: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The system's error.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The file with the node ID does not contain one.
+    /// The node ID file does not contain a valid ID.
     #[error(
-        "{} does not contain a UUID: restore the file, or remove it to let this server rejoin its cluster as a new \
-         server",
+        "{} does not contain a UUID: restore the file, or remove it so that this server rejoins its cluster with a \
+         new node ID",
         path.display()
     )]
     MalformedNodeId {
         /// The file.
         path: PathBuf,
     },
-    /// The directory belongs to a server with another ID.
+    /// The data directory belongs to a server with a different ID.
     #[error(
         "the data directory {} belongs to the server with the node ID {found}, but node_id is set to {wanted}",
         path.display()
@@ -51,12 +51,12 @@ pub enum StartError {
     OtherNodeId {
         /// The data directory.
         path: PathBuf,
-        /// The ID in the directory.
+        /// The ID that is stored in the directory.
         found: PeerId,
         /// The ID in the agent's configuration.
         wanted: PeerId,
     },
-    /// There is a log, but no file with the node ID.
+    /// The data directory has a raft log but no node ID file.
     #[error(
         "the node ID file {} is missing, but the data directory contains a raft log. Restore the file, or move the \
          data directory elsewhere so that this server rejoins its cluster as a new server",
@@ -71,7 +71,7 @@ pub enum StartError {
     CorruptLog {
         /// The data directory.
         path: PathBuf,
-        /// The damage, with its file and offset.
+        /// The details of the corruption, including its file and offset.
         corrupt: Corrupt,
     },
     /// Other persisted state is corrupt, or `raft/peers.json` cannot be parsed.
@@ -79,7 +79,7 @@ pub enum StartError {
     Refused {
         /// The data directory.
         path: PathBuf,
-        /// What is wrong with which file, and what to do about it.
+        /// A description of the affected file, the problem and the remedy.
         why: String,
     },
     /// A file could not be changed.
@@ -88,22 +88,22 @@ pub enum StartError {
     /// A thread could not be started.
     #[error("cannot start a thread: {0}")]
     Thread(io::Error),
-    /// The socket for peers cannot be used.
+    /// The listener for peer connections cannot be used.
     #[error("cannot listen for peer connections: {0}")]
     Listen(io::Error),
-    /// The sockets for gossip cannot be used.
+    /// The gossip sockets cannot be used.
     #[error("cannot use the gossip sockets: {0}")]
     Gossip(io::Error),
 }
 
 impl StartError {
-    /// Returns a closure for `map_err` that names a failed file operation.
+    /// Returns a closure for `map_err` that adds the operation and the path to an I/O error.
     pub(crate) fn io(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io { doing, path: path.to_owned(), source }
     }
 }
 
-/// Formats a system error as a part of a sentence: in lower case, and without the error number.
+/// Formats an I/O error for use inside a sentence, with a lowercase first letter and without the error number.
 pub(crate) fn describe(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error ").next().unwrap_or_default();

@@ -1,32 +1,50 @@
-//! Events for the agent's thread.
+//! The events that other threads and tasks send to the agent's thread.
+
+use std::fmt::Debug;
+use std::panic::RefUnwindSafe;
 
 use lictor_core::api::{Call, Reply};
-use lictor_core::id::CallId;
+use lictor_core::id::{CallId, WriteSeq};
 use lictor_core::io::Input;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::statistics::Statistics;
 
-/// Event for the agent's thread.
+/// An event for the agent's thread.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// A call of a client.
+    /// A call from a client.
     Call {
-        /// Number that no other open call has.
+        /// An ID that is unique among the open calls.
         id: CallId,
         call: Call,
-        /// Receiver of the reply.
+        /// The channel for the reply.
         caller: oneshot::Sender<Reply>,
     },
-    /// Message of a peer, with its share of the memory for unread messages. The share is released when the agent has
-    /// processed the message.
+    /// A message from a peer. The permit counts the message towards the memory limit for unprocessed messages, and is
+    /// released once the agent has processed the message.
     Message(Input, OwnedSemaphorePermit),
     /// Any other input.
     Input(Input),
-    /// Request for statistics, as their receiver.
+    /// A request for statistics, with the channel for the response.
     Statistics(oneshot::Sender<Statistics>),
-    /// Graceful shutdown.
+    /// A wake-up for the agent's thread. It is sent when another thread has run the agent and the agent's next timeout
+    /// has become earlier.
+    Wake,
+    /// A request for a graceful shutdown.
     Shutdown,
-    /// Immediate stop, as if the process had been killed.
+    /// A request to stop immediately, as if the process had been killed.
     Abort,
+}
+
+/// Lets another thread run the agent for one event, so that the agent's thread need not be woken. `inline.rs`
+/// implements this trait.
+pub(crate) trait Inline: Debug + RefUnwindSafe + Send + Sync {
+    /// Handles a call if the agent is idle. Otherwise returns the event, which the caller must queue.
+    fn try_call(&self, event: Event) -> Option<Event>;
+
+    /// Reports a durable write directly to the agent, and returns whether the write was reported. This requires that
+    /// the agent is idle and has received all earlier inputs from the disk thread. `queued` is the number of those
+    /// inputs.
+    fn try_persisted(&self, seq: WriteSeq, queued: u64) -> bool;
 }

@@ -18,7 +18,7 @@ impl Fetcher {
         Self { client: HttpClient::new(tasks.clone(), Resolver::new()), tasks }
     }
 
-    /// Starts a fetch. The agent receives exactly one `Input::Fetched`, at the latest after the fetch's timeout.
+    /// Starts a fetch. The agent receives exactly one `Input::Fetched`, no later than the fetch's timeout.
     pub(crate) fn start(&self, fetch: Fetch) {
         let (tasks, client) = (self.tasks.clone(), self.client.clone());
         self.tasks.spawn(async move {

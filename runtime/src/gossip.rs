@@ -1,4 +1,4 @@
-//! Sockets for gossip: one port, for datagrams and for streams.
+//! The gossip sockets: a UDP socket and a TCP listener on the same port.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -6,20 +6,20 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use lictor_core::gossip::Received;
 use lictor_core::io::Input;
 
-/// Attempts to find a port that is free for both protocols.
+/// The number of attempts to find a port that is free for both UDP and TCP.
 const ATTEMPTS: usize = 64;
 
-/// Gossip pool that sockets belong to.
+/// The gossip pool that a socket belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pool {
-    /// That of the agent's datacenter.
+    /// The pool of all agents in this datacenter.
     Lan,
-    /// That of all datacenters' servers.
+    /// The pool of the servers of all datacenters.
     Wan,
 }
 
 impl Pool {
-    /// Returns the input for what a socket of this pool has received, or could not send.
+    /// Converts a received packet or a send failure into the agent input for this gossip pool.
     pub(crate) fn input(self, received: Received) -> Input {
         match (self, received) {
             (Self::Wan, received) => Input::Wan(received),
@@ -30,20 +30,21 @@ impl Pool {
     }
 }
 
-/// Bound sockets by which the other members of a gossip pool reach an agent.
+/// The bound sockets for one gossip pool. The pool's other members reach this agent through these sockets.
 #[derive(Debug)]
 pub struct GossipSockets {
-    /// For datagrams.
+    /// The socket for datagrams.
     pub udp: UdpSocket,
-    /// For streams. A client agent also receives other agents' messages here, as it has no other port.
+    /// The TCP listener for gossip streams. A client agent has no other port, so it also receives non-gossip messages
+    /// from other agents on this listener.
     pub tcp: TcpListener,
 }
 
 impl GossipSockets {
-    /// Binds both sockets to one address. For port 0 the system chooses a port that is free for both.
+    /// Binds both sockets to the same address. If the port is 0, picks a port that is free for both.
     ///
     /// # Errors
-    /// If the address cannot be bound.
+    /// Fails if the address cannot be bound.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
         let mut attempts = if address.port() == 0 { ATTEMPTS } else { 1 };
         loop {
@@ -59,7 +60,7 @@ impl GossipSockets {
     /// Returns the address of both sockets.
     ///
     /// # Errors
-    /// If the system does not return it.
+    /// Fails if the operating system cannot report the address.
     pub fn address(&self) -> io::Result<SocketAddr> {
         self.udp.local_addr()
     }
@@ -70,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_sockets_have_one_port() {
+    fn both_sockets_share_one_port() {
         let sockets = GossipSockets::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = sockets.address().unwrap();
         assert_eq!(sockets.tcp.local_addr().unwrap(), address);

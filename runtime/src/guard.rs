@@ -1,21 +1,21 @@
-//! Commands that end with the process that started them, even if that is killed.
+//! Runs commands and ensures that they are terminated when the calling process exits, even if that process is killed.
 //!
-//! A process that is killed by SIGKILL, or by the system for lack of memory, cannot stop the commands that it has
-//! started. So each command has a guard: a tiny process between the two, which is this same program under another first
-//! argument ([`COMMAND`]). The guard starts the command, and holds one end of a socket to its owner, the process that
-//! wants the command run. When the owner ends, for whatever reason, its end of the socket closes. Then the guard kills
-//! the command's whole process group, and exits.
+//! A process that is killed by SIGKILL or by the OOM killer cannot stop the commands that it started. Each command
+//! therefore has a *guard*: a small intermediate process that runs this same program with [`COMMAND`] as its first
+//! argument. The guard starts the command and holds one end of a socket. The *owner*, which is the process that
+//! requested the command, holds the other end. When the owner exits for any reason, the socket closes. The guard then
+//! kills the command's whole process group and exits.
 //!
-//! The kernel's parent-death signal is no replacement: it needs unsafe code, depends on the thread that started the
+//! The kernel's parent-death signal is not an alternative: it needs unsafe code, is tied to the thread that started the
 //! command, and does not reach the command's children.
 //!
-//! Nothing else changes: the command leads a process group of its own, it writes to the guard's outputs, and its exit
-//! status is reported as the system reports it. The guard does not reap the command before the socket is closed, so
-//! that no other process can get the group's ID as long as signals are sent to it.
+//! In all other respects, the command behaves as if there were no guard. The command leads its own process group and
+//! inherits the guard's stdout and stderr. Its exit status is reported unchanged. The guard does not reap the command
+//! until the socket closes, so the group's ID cannot be reused while the owner may still send signals.
 //!
-//! Protocol: the owner sends one byte at a time, the number of a signal for the command's group, or `RELEASE`. The
-//! guard sends messages of a letter and four bytes: `STARTED` with the command's process ID, or `FAILED` with the error
-//! number; then `ENDED` with the wait status.
+//! The owner sends single bytes. Each byte is either `RELEASE` or the number of a signal for the command's group. The
+//! guard sends messages that consist of a letter and four bytes. The first message is `STARTED` with the command's
+//! process ID, or `FAILED` with the error number. When the command exits, the guard sends `ENDED` with the wait status.
 
 mod process;
 
@@ -36,65 +36,69 @@ use tokio::process::{Child, Command};
 
 pub use process::run;
 
-/// First argument that makes this program a guard. The remaining arguments go to [`run`].
+/// The first command-line argument of a guard process. It makes this program act as a guard. The remaining arguments
+/// are passed to [`run`].
 pub const COMMAND: &str = "guard-command";
 
-/// This program, which the system finds even if its file was replaced or removed.
+/// A path to this program's executable. The path works even if the file was replaced or removed.
 const THIS_PROGRAM: &str = "/proc/self/exe";
 
-/// The command leads a process group of its own.
+/// The argument that puts the command in its own process group.
 const GROUP: &str = "group";
-/// The command stays in the process group of its owner.
+/// The argument that keeps the command in the owner's process group.
 const ALONE: &str = "alone";
-/// The command has no input.
+/// The argument for a command without standard input.
 const NO_INPUT: &str = "no-input";
-/// The command's input is sent over the socket.
+/// The argument for a command that has standard input. The input's file descriptor is passed over the socket.
 const INPUT: &str = "input";
 
-/// The command may open as many files as its owner.
+/// The argument that gives the command the same open file limit as the owner.
 const SAME: &str = "same";
 
-/// In place of a signal: processes that the command has left behind may stay.
+/// The byte that tells the guard to leave the command's remaining processes running. It is sent in place of a signal
+/// number.
 const RELEASE: u8 = 0;
 
 const STARTED: u8 = b'S';
 const FAILED: u8 = b'F';
 const ENDED: u8 = b'E';
 
-/// Length of a message from the guard.
+/// The length of a message from the guard.
 const MESSAGE_BYTES: usize = 5;
 
-/// Program that can act as a guard.
+/// A program that can act as a guard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Guard {
     program: PathBuf,
-    /// Limit of open files for the commands, if it is another than the owner's.
+    /// The open file limit for commands, if it differs from the owner's limit.
     files: Option<u64>,
 }
 
 impl Guard {
-    /// Returns a guard. The program must pass its arguments to [`run`] if the first one is [`COMMAND`].
+    /// Creates a guard that runs `program`. When that program's first argument is [`COMMAND`], it must pass its
+    /// arguments to [`run`].
     #[must_use]
     pub fn new(program: impl Into<PathBuf>) -> Self {
         Self { program: program.into(), files: None }
     }
 
-    /// Returns a guard whose commands may open so many files, as an owner that has raised its own limit began.
+    /// Sets the open file limit for commands. If the calling process has raised its own limit, it can use this method
+    /// to give commands the original limit.
     #[must_use]
     pub fn with_file_limit(self, files: Option<u64>) -> Self {
         Self { files, ..self }
     }
 
-    /// Returns this program as the guard. It must meet the requirement of [`new`](Self::new).
+    /// Returns a guard that runs the current program, which must meet the requirement of [`new`](Self::new).
     ///
     /// # Errors
-    /// If the program's path cannot be found.
+    /// Fails if the program's path cannot be found.
     pub fn of_this_program() -> io::Result<Self> {
         this_program().map(Self::new)
     }
 
-    /// Returns the command that starts the guard, with everything but the outputs, the environment and the directory,
-    /// which the guard passes on. Its standard input becomes the socket.
+    /// Builds the command that starts the guard. The socket becomes the guard's standard input. The caller sets stdout,
+    /// stderr, the environment and the working directory. The guarded command inherits them from the guard.
     fn command(&self, order: &Order<'_>, socket: StdUnixStream) -> Command {
         let mut command = Command::new(&self.program);
         command.arg0("lictor").arg(COMMAND);
@@ -109,16 +113,17 @@ impl Guard {
     }
 }
 
-/// Returns the file of this program.
+/// Returns the path of the current executable.
 ///
 /// # Errors
-/// If it cannot be found.
+/// Fails if the executable cannot be found.
 pub fn this_program() -> io::Result<PathBuf> {
     let known = Path::new(THIS_PROGRAM);
     if known.exists() { Ok(known.to_owned()) } else { program_as_called() }
 }
 
-/// Returns this program's file where the system has no `/proc`: as it was called, or where the shell has found it.
+/// Finds the current executable from the first program argument and `PATH`. This is the fallback for systems without
+/// `/proc`.
 fn program_as_called() -> io::Result<PathBuf> {
     let called = PathBuf::from(std::env::args_os().next().unwrap_or_default());
     if called.components().count() > 1 {
@@ -129,45 +134,45 @@ fn program_as_called() -> io::Result<PathBuf> {
     found.ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
-/// Command to be run.
+/// A command for a guard to run.
 #[derive(Clone, Copy, Debug)]
 pub struct Order<'a> {
     /// The program.
     pub program: &'a OsStr,
-    /// Arguments of the program.
+    /// The program's arguments.
     pub arguments: &'a [OsString],
-    /// Whether the command leads a process group of its own. Otherwise it stays in the owner's group, and only the
-    /// command itself receives signals.
+    /// Whether the command leads its own process group. Otherwise it stays in the owner's group, and only the command
+    /// itself receives signals.
     pub group: bool,
-    /// Input of the command, or nothing.
+    /// The command's standard input, if any.
     pub input: Option<BorrowedFd<'a>>,
 }
 
-/// Command with a guard. Dropping it kills the command's process group. If the command's end was awaited, dropping it
-/// releases the remaining processes instead.
+/// A command that runs under a guard. Dropping this value kills the command's process group, unless `wait` has already
+/// returned the exit status. In that case, the remaining processes keep running.
 #[derive(Debug)]
 pub struct Guarded {
     guard: Option<Child>,
     socket: UnixStream,
     group: bool,
-    /// Process ID of the command, once it is known.
+    /// The command's process ID, once it is known.
     number: Option<Pid>,
     ended: Option<ExitStatus>,
-    /// Received part of the guard's next message.
+    /// A buffer for the guard's next message, which may arrive in parts.
     message: [u8; MESSAGE_BYTES],
     filled: usize,
 }
 
 impl Guarded {
-    /// Starts a guard. [`started`](Self::started) tells whether the guard could start the command. `prepare` sets the
+    /// Starts a guard. [`started`](Self::started) reports whether the guard could start the command. `prepare` sets the
     /// command's outputs and environment. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// If the guard cannot be started.
+    /// Fails if the guard cannot be started.
     pub fn spawn(guard: &Guard, order: &Order<'_>, prepare: impl FnOnce(&mut Command)) -> io::Result<Self> {
         let (ours, theirs) = StdUnixStream::pair()?;
         if let Some(input) = order.input {
-            // The socket buffers it until the guard reads.
+            // The socket buffers the descriptor until the guard reads it.
             send_input(&ours, input)?;
         }
         ours.set_nonblocking(true)?;
@@ -186,10 +191,10 @@ impl Guarded {
         })
     }
 
-    /// Waits until the command runs. May be called again if the future was dropped.
+    /// Waits until the command has started. This method is cancel safe.
     ///
     /// # Errors
-    /// If the command cannot be started, or the guard has ended.
+    /// Fails if the command cannot be started or the guard has exited.
     pub async fn started(&mut self) -> io::Result<()> {
         match self.receive().await? {
             (STARTED, number) => self.number = Pid::from_raw(number),
@@ -198,27 +203,27 @@ impl Guarded {
         Ok(())
     }
 
-    /// Returns the command's process ID, once it runs.
+    /// Returns the command's process ID, once the command has started.
     #[must_use]
     pub const fn number(&self) -> Option<Pid> {
         self.number
     }
 
-    /// Sends a signal to the command's process group, or to the command alone if it has none of its own. After the
-    /// command's end the signal reaches the processes that it has left behind in its group. This works without the
-    /// guard too.
+    /// Sends a signal to the command's process group. If the command does not lead a group, only the command receives
+    /// the signal. If the command has exited, the signal reaches the remaining processes of its group. If the guard is
+    /// gone, the signal is sent directly.
     ///
     /// # Errors
-    /// If there is no process to receive the signal.
+    /// Fails if there is no process to receive the signal.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
         let byte = u8::try_from(signal.as_raw()).map_err(io::Error::other)?;
         self.send_byte(byte).or_else(|_| self.send_without_guard(signal))
     }
 
-    /// Waits for the command's end. May be called again if the future was dropped.
+    /// Waits for the command to exit. This method is cancel safe.
     ///
     /// # Errors
-    /// If the guard has ended. The command is then killed.
+    /// Fails if the guard has exited. The command is then killed.
     pub async fn wait(&mut self) -> io::Result<ExitStatus> {
         if let Some(status) = self.ended {
             return Ok(status);
@@ -226,14 +231,14 @@ impl Guarded {
         match self.receive().await {
             Ok((_, status)) => Ok(*self.ended.insert(ExitStatus::from_raw(status))),
             Err(error) => {
-                // It is no failure if the process is already gone.
+                // Ignore the error, because the process may already be gone.
                 let _ = self.send_without_guard(Signal::KILL);
                 Err(error)
             }
         }
     }
 
-    /// Ends the guard as dropping it does, and returns its process, which the caller must reap.
+    /// Stops the guard in the same way as dropping this value. Returns the guard's process, which the caller must reap.
     #[must_use]
     pub fn end(mut self) -> Option<Child> {
         self.release();
@@ -249,7 +254,7 @@ impl Guarded {
     }
 
     fn send_byte(&self, byte: u8) -> io::Result<()> {
-        // The socket always has space for a few bytes. If the guard is gone, the signal has come too late.
+        // The socket always has space for a few bytes, so this fails only if the guard is gone.
         self.socket.try_write(&[byte]).map(drop)
     }
 
@@ -279,7 +284,7 @@ impl Drop for Guarded {
     }
 }
 
-/// Passes the command's input to the guard.
+/// Passes the file descriptor of the command's input to the guard.
 fn send_input(socket: &StdUnixStream, input: BorrowedFd<'_>) -> io::Result<()> {
     let handed = [input];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];

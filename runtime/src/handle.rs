@@ -1,34 +1,37 @@
-//! The interface for front ends: one async function from call to reply.
+//! The interface for front ends: an async function that takes a call and returns its reply.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
+use std::task::{Context, Poll, ready};
 use std::thread::available_parallelism;
 
 use arc_swap::ArcSwap;
 use lictor_core::agent::View;
-use lictor_core::api::{Call, Error, Reply};
+use lictor_core::api::{Call, Error, Reply, Request, kv};
 use lictor_core::id::CallId;
 use lictor_core::io::{Input, Notice};
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::spawn_blocking;
 
 use crate::clock::Clock;
-use crate::event::Event;
+use crate::event::{Event, Inline};
 use crate::statistics::Statistics;
 
-/// State that the agent's thread shares with its callers.
+/// The state that the agent's thread shares with its callers.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    /// Clock of the agent, which decides whether the lease of a view still holds.
+    /// The agent's clock, for checking whether a view's lease is still valid.
     pub(crate) clock: Clock,
-    /// View that the agent published last.
+    /// The most recently published view.
     pub(crate) view: ArcSwap<View>,
-    /// Whether the agent is stopping. No call is accepted then.
+    /// Whether the agent is stopping and therefore rejects all calls.
     pub(crate) closed: AtomicBool,
-    /// Notice with which the agent has ended of its own accord.
+    /// The notice that explains why the agent stopped itself, if it has done so.
     pub(crate) ended: watch::Sender<Option<Notice>>,
-    /// One permit for each long read that may be answered at the same time. One processor is left to the agent's thread.
+    /// The permits that limit the number of concurrent expensive reads. The limit leaves one CPU free for the agent's
+    /// thread.
     long_reads: Arc<Semaphore>,
     next_call: AtomicU64,
 }
@@ -42,79 +45,95 @@ impl Shared {
     }
 }
 
-/// Client of a running agent, usable from any thread. Clones are cheap.
+/// A handle for calling a running agent from any thread. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub struct Handle {
     shared: Arc<Shared>,
     events: Sender<Event>,
+    inline: Arc<dyn Inline>,
 }
 
 impl Handle {
-    pub(crate) fn new(shared: Arc<Shared>, events: Sender<Event>) -> Self {
-        Self { shared, events }
+    pub(crate) fn new(shared: Arc<Shared>, events: Sender<Event>, inline: Arc<dyn Inline>) -> Self {
+        Self { shared, events, inline }
     }
 
-    /// Calls the agent and waits for the reply. The published view answers on this thread if it can, or on one for long
-    /// tasks if there is much to go through; other calls go to the agent's thread. Dropping the future hangs up: a blocked
-    /// query is forgotten, but a write may still happen. A stopped agent answers with [`Error::ShuttingDown`].
+    /// Calls the agent and waits for the reply.
+    ///
+    /// If possible, the call is answered from the published view. That happens on the current thread, or on a blocking
+    /// thread if the read is expensive. All other calls go to the agent's thread. Dropping the future cancels a blocked
+    /// query, but a write may still be applied. A stopped agent answers with [`Error::ShuttingDown`].
     pub async fn call(&self, call: Call) -> Reply {
         if self.shared.closed.load(Ordering::Acquire) {
             return Err(Error::ShuttingDown);
         }
-        let call = match self.answer_from_view(call).await {
-            Ok(reply) => return reply,
-            Err(call) => call,
+        // Release the view before waiting for the agent. Otherwise the call would keep an old store in memory.
+        let takes_long = {
+            // Read the clock after loading the view, because the lease must be valid at some moment after the call
+            // arrived.
+            let view = self.shared.view.load();
+            let takes_long = view.takes_long(&call.request);
+            if !takes_long && let Some(reply) = view.answer(self.shared.clock.now(), &call) {
+                return reply;
+            }
+            takes_long
         };
-        let id = CallId(self.shared.next_call.fetch_add(1, Ordering::Relaxed));
-        let (caller, answer) = oneshot::channel();
-        if self.events.send(Event::Call { id, call, caller }).is_err() {
-            return Err(Error::ShuttingDown);
+        if takes_long {
+            // Boxing keeps the future of other calls small.
+            return Box::pin(self.call_long(call)).await;
         }
-        let mut open_call = OpenCall { events: &self.events, id, open: true };
-        let reply = answer.await;
-        open_call.open = false;
-        reply.unwrap_or(Err(Error::ShuttingDown))
+        self.submit(call).await
     }
 
-    /// Answers a call from the published view, or gives it back. The view is let go with that: whoever waits for the agent would keep
-    /// an old state of the store in memory.
-    async fn answer_from_view(&self, call: Call) -> Result<Reply, Call> {
-        // The clock is read after the view is loaded: the lease must hold at a moment after the call came in.
-        let view = self.shared.view.load();
-        let now = self.shared.clock.now();
-        if !view.takes_long(&call.request) {
-            return view.answer(now, &call).ok_or(call);
+    /// Passes a call to the agent, and returns the future of its reply.
+    #[inline]
+    fn submit(&self, call: Call) -> OpenCall<'_> {
+        let id = CallId(self.shared.next_call.fetch_add(1, Ordering::Relaxed));
+        let (caller, reply) = oneshot::channel();
+        // Proposing a write of one key takes little time, so it may run on this thread.
+        let is_short = matches!(call.request, Request::Kv(kv::Request::Put { .. }));
+        let event = Event::Call { id, call, caller };
+        let queued = if is_short { self.inline.try_call(event) } else { Some(event) };
+        if let Some(event) = queued {
+            // If the agent has stopped, this drops `caller`, which ends the future.
+            let _ = self.events.send(event);
         }
-        drop(view);
+        OpenCall { events: &self.events, id, reply, open: true }
+    }
+
+    /// Answers an expensive read from the published view, using a blocking thread. If that is not possible, passes the
+    /// call to the agent.
+    async fn call_long(&self, call: Call) -> Reply {
         let permit = Arc::clone(&self.shared.long_reads).acquire_owned().await;
         let view = self.shared.view.load_full();
         let now = self.shared.clock.now();
         let reading = spawn_blocking(move || {
-            // The read goes on if the client does not wait for it.
+            // Hold the permit here, because the read continues even if the client stops waiting.
             let _permit = permit;
             (view.answer(now, &call), call)
         });
         match reading.await {
-            Ok((reply, call)) => reply.ok_or(call),
+            Ok((Some(reply), _)) => reply,
+            Ok((None, call)) => self.submit(call).await,
             // The runtime is shutting down.
-            Err(_) => Ok(Err(Error::ShuttingDown)),
+            Err(_) => Err(Error::ShuttingDown),
         }
     }
 
-    /// Returns the view that the agent published last.
+    /// Returns the most recently published view.
     #[must_use]
     pub fn view(&self) -> Arc<View> {
         self.shared.view.load_full()
     }
 
-    /// Asks the agent's thread for its statistics. Returns `None` if it has stopped.
+    /// Requests statistics from the agent's thread. Returns `None` if the thread has stopped.
     pub async fn statistics(&self) -> Option<Statistics> {
         let (asker, answer) = oneshot::channel();
         self.events.send(Event::Statistics(asker)).ok()?;
         answer.await.ok()
     }
 
-    /// Has the agent publish the state of its scheduled snapshots. A stopped agent ignores it.
+    /// Sends the state of scheduled snapshots to the agent, which gossips it. A stopped agent ignores the report.
     pub fn report_backups(&self, report: lictor_core::backup::Report) {
         let _ = self.events.send(Event::Input(Input::Backups(report)));
     }
@@ -126,17 +145,28 @@ impl Handle {
     }
 }
 
-/// Open call. Hangs up if it is dropped while open.
+/// A guard for a pending call. Dropping the guard before the reply arrives cancels the call.
 struct OpenCall<'a> {
     events: &'a Sender<Event>,
     id: CallId,
+    reply: oneshot::Receiver<Reply>,
     open: bool,
+}
+
+impl Future for OpenCall<'_> {
+    type Output = Reply;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Reply> {
+        let reply = ready!(Pin::new(&mut self.reply).poll(cx));
+        self.open = false;
+        Poll::Ready(reply.unwrap_or(Err(Error::ShuttingDown)))
+    }
 }
 
 impl Drop for OpenCall<'_> {
     fn drop(&mut self) {
         if self.open {
-            // A stopped agent has already forgotten the call.
+            // A stopped agent has already discarded the call.
             let _ = self.events.send(Event::Input(Input::Hangup { id: self.id }));
         }
     }

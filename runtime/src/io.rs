@@ -1,4 +1,4 @@
-//! I/O of the agent's thread. No function here blocks.
+//! The I/O components that the agent's thread uses to perform outputs. No function here blocks.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -6,19 +6,20 @@ use std::net::UdpSocket;
 use std::path::PathBuf;
 
 use lictor_core::gossip::Transmit;
-use lictor_core::io::{FileName, Input};
+use lictor_core::io::{BackgroundTask, FileName, Input};
 
 use crate::check_runner::CheckRunner;
 use crate::descriptors::Share;
 use crate::fetch::Fetcher;
 use crate::gossip::Pool;
+use crate::panic_abort::AbortOnPanic;
 use crate::process::children::Children;
 use crate::resolve::Resolver;
 use crate::task_tracker::TaskTracker;
-use crate::tcp::{Peers, Protection, Streams};
+use crate::tcp::{Peers, Protection, ServerPort, Streams};
 use crate::udp::Datagrams;
 
-/// Senders of one pool's gossip.
+/// The senders for one gossip pool.
 pub(crate) struct GossipIo {
     datagrams: Datagrams,
     streams: Streams,
@@ -38,12 +39,12 @@ impl GossipIo {
     }
 }
 
-/// Everything by which the agent's thread reaches the network, other processes and the resolver. Dropping it ends
-/// running tasks.
+/// The agent's interfaces to the network, child processes and the resolver. Dropping this value stops their running
+/// tasks.
 pub(crate) struct Io {
     pub(crate) peers: Peers,
     pub(crate) lan: GossipIo,
-    /// `None` if the agent is not in the pool of all datacenters' servers.
+    /// The WAN pool's senders, or `None` if the agent is not in the WAN pool.
     pub(crate) wan: Option<GossipIo>,
     pub(crate) checks: CheckRunner,
     pub(crate) fetcher: Fetcher,
@@ -55,16 +56,18 @@ pub(crate) struct Io {
 }
 
 impl Io {
-    /// Starts all parts. The sockets for datagrams are already bound.
+    /// Starts all components. The UDP sockets must already be bound.
     pub(crate) fn start(
         udp: UdpSocket,
         wan: Option<UdpSocket>,
         protection: Protection,
+        server_port: ServerPort,
         tasks: TaskTracker,
         directory: Option<PathBuf>,
     ) -> io::Result<Self> {
         Ok(Self {
             peers: Peers::new(tasks.runtime().clone(), Share::Outbound.size(), protection)
+                .sharing(server_port)
                 .reporting_to(tasks.events().clone()),
             lan: GossipIo::start(udp, &tasks, Pool::Lan)?,
             wan: wan.map(|udp| GossipIo::start(udp, &tasks, Pool::Wan)).transpose()?,
@@ -77,7 +80,7 @@ impl Io {
         })
     }
 
-    /// Reads the beginning of a file in the data directory, and sends it to the agent.
+    /// Reads up to `limit` bytes of a file in the data directory, and sends them to the agent.
     pub(crate) fn read_file(&self, file: FileName, limit: u64) {
         let (path, tasks) = (self.directory.as_ref().map(|directory| directory.join(&file)), self.tasks.clone());
         self.tasks.runtime().spawn_blocking(move || {
@@ -88,6 +91,18 @@ impl Io {
                 tracing::warn!("cannot read {}: {error}", path.display());
             }
             tasks.send(Input::FileRead { file, bytes: bytes.into() });
+        });
+    }
+
+    /// Runs a task on a blocking thread, and sends its outcome to the agent.
+    pub(crate) fn run_in_background(&self, task: BackgroundTask) {
+        let tasks = self.tasks.clone();
+        self.tasks.runtime().spawn_blocking(move || {
+            // Without the outcome, all later long reads would wait forever.
+            let _guard = AbortOnPanic("a background task of the agent");
+            if let Some(outcome) = task.run() {
+                tasks.send(Input::ReadDone(outcome));
+            }
         });
     }
 

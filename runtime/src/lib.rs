@@ -1,10 +1,13 @@
-//! Lictor's production driver: the core on real clocks, disks and sockets.
+//! Lictor's production driver, which runs the engine on real clocks, disks and sockets.
 //!
-//! The driver is thin and makes no decisions. [`lictor_core::io`] describes the contract that it keeps. One thread owns
-//! the [`Agent`](lictor_core::agent::Agent) (`driver.rs`), two own the files (`disk.rs`). The sockets belong to tokio
-//! (`tcp.rs`, `udp.rs`), and so do health checks and the commands of remote execution (`check_runner`, `process`).
-//! Front ends call the agent through a [`Handle`]; [`dns`] is one of them. [`tls`] reads certificates for all of them, and
-//! [`descriptors`] says how many connections each may have open. [`statistics`] has the numbers behind the metrics.
+//! The driver is thin and makes no decisions. [`lictor_core::io`] describes the contract that it implements.
+//!
+//! One thread owns the [`Agent`](lictor_core::agent::Agent) (`driver.rs`), and two threads own the files (`disk.rs`).
+//! Tokio runs the sockets (`tcp.rs`, `udp.rs`), health checks (`check_runner`) and remote execution commands
+//! (`process`).
+//!
+//! Front ends such as [`dns`] call the agent through a [`Handle`]. [`tls`] loads their certificates, and
+//! [`descriptors`] limits how many connections each may have open. [`statistics`] provides the values for the metrics.
 
 #[cfg(not(target_os = "linux"))]
 compile_error!("Lictor's agent and commands need Linux. On other systems, use a container or a virtual machine.");
@@ -23,6 +26,7 @@ mod fetch;
 mod gossip;
 pub mod guard;
 mod handle;
+mod inline;
 mod io;
 mod notices;
 mod panic_abort;

@@ -1,4 +1,4 @@
-//! Log lines for operators.
+//! Converts the agent's notices into log lines for operators.
 
 use std::collections::BTreeMap;
 
@@ -11,24 +11,25 @@ use lictor_core::store::Store;
 use lictor_core::time::{Duration, Instant};
 use lictor_core::view::View;
 
-/// Shortest time between two lines about dropped messages, so that a foreign sender cannot fill the log.
+/// The minimum interval between log lines about dropped messages, so that a remote sender cannot flood the log.
 const DROPPED_EVERY: Duration = Duration::from_secs(10);
 
-/// Converter from notices to log lines.
+/// The logger of notices, with the state needed to avoid repeated lines.
 #[derive(Debug, Default)]
 pub(crate) struct NoticeLog {
     next_dropped: Instant,
     suppressed: u64,
-    /// The last change of any token, up to which all were looked at.
+    /// The index of the last token change that `log_tokens` has examined.
     tokens_changed: Index,
-    /// The tokens that were named, with their last changes.
+    /// The tokens that have already been examined for warnings, with their modify indexes.
     named_tokens: BTreeMap<String, Index>,
-    /// The index of the last restoration of a snapshot that is no news.
+    /// The index of the last known snapshot restore. That restore needs no log line, because it was already logged or
+    /// happened before startup.
     restored_at: Index,
 }
 
 impl NoticeLog {
-    /// Returns the log of an agent that starts with this store.
+    /// Creates the logger for an agent that starts with this store.
     pub(crate) fn new(store: &Store) -> Self {
         Self { restored_at: store.restored_at(), ..Self::default() }
     }
@@ -106,7 +107,7 @@ impl NoticeLog {
         }
     }
 
-    /// Logs that a snapshot was restored, and names the tokens of this agent that it lacks.
+    /// Logs a new snapshot restore, and warns if this agent's tokens are not in the snapshot.
     pub(crate) fn log_restoration(&mut self, view: &View) {
         let (store, config) = (view.store(), view.config());
         let index = store.restored_at();
@@ -128,7 +129,7 @@ impl NoticeLog {
         }
     }
 
-    /// Names each token of which some rules count as absent, once after each change of it.
+    /// Warns about each ACL token whose rules are partly ignored. The warning is repeated only if the token changes.
     pub(crate) fn log_tokens(&mut self, view: &View) {
         let (changed, misunderstood) = view.misunderstood_tokens();
         if std::mem::replace(&mut self.tokens_changed, changed) == changed {
@@ -151,7 +152,8 @@ impl NoticeLog {
         self.named_tokens = named;
     }
 
-    /// Returns how many dropped messages were not logged since the last line, or `None` if no line is due.
+    /// Applies the rate limit to a log line about dropped messages. Returns `None` if the line must be suppressed.
+    /// Otherwise returns the number of lines that were suppressed since the last logged line.
     fn suppressed_if_due(&mut self, now: Instant) -> Option<u64> {
         if now < self.next_dropped {
             self.suppressed += 1;
@@ -162,7 +164,7 @@ impl NoticeLog {
     }
 }
 
-/// Logs elections and changes of the leader.
+/// Logs elections and leader changes.
 fn log_raft(event: &Event) {
     match event {
         Event::BecameLeader { term } => tracing::info!("this server was elected leader for term {term}"),
@@ -172,12 +174,13 @@ fn log_raft(event: &Event) {
                 StepDown::LostQuorum => "it could not reach a quorum of servers",
                 StepDown::Removed => "it is no longer a voter",
                 StepDown::LogRefused => {
-                    "the followers have no disk space for its log entries, so it cannot commit. Stepping down lets a \
-                     follower become leader and serve reads"
+                    "the followers have no disk space for new log entries, so nothing can be committed. Stepping down \
+                     lets a follower become leader and serve reads"
                 }
             };
             let line = format!("this server stepped down as leader of term {term}: {why}");
-            // The others have a leader, or will have one, unless there is no quorum.
+            // Only a lost quorum is an error. In the other cases, the remaining servers already have a leader or will
+            // elect one.
             if *reason == StepDown::LostQuorum { tracing::error!("{line}") } else { tracing::warn!("{line}") }
         }
         Event::LeaderChanged { leader: Some(leader), term } => {
@@ -192,7 +195,7 @@ fn log_raft(event: &Event) {
     }
 }
 
-/// Logs changes of a pool. `suffix` names the pool, unless it is the datacenter's.
+/// Logs a gossip pool event. `suffix` identifies the pool, and is empty for the LAN pool.
 fn log_pool(event: &PoolEvent, suffix: &str) {
     let line = pool_line(event) + suffix;
     match event {
@@ -220,8 +223,8 @@ fn log_pool(event: &PoolEvent, suffix: &str) {
     }
 }
 
-/// Returns the log line of a pool event. Lines about members and joining are those that operators and tools look for in
-/// Consul's log. All others are the event's own text.
+/// Returns the log line for a gossip pool event. Lines about members and joins use Consul's wording, because operators
+/// and tools search for that text. All other lines use the event's own text.
 fn pool_line(event: &PoolEvent) -> String {
     match event {
         PoolEvent::Joined { name, address } => format!("serf: EventMemberJoin: {name} {}", address.ip()),
@@ -254,7 +257,7 @@ fn pool_line(event: &PoolEvent) -> String {
     }
 }
 
-/// Logs snapshots, which explain the load on the disk and the network.
+/// Logs snapshot events, which help to explain disk and network load.
 fn log_snapshot(event: &SnapshotEvent) {
     match event {
         SnapshotEvent::Taken { position, bytes } => {

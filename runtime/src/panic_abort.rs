@@ -1,22 +1,22 @@
-//! Ends the process after a fatal error. If a disk operation fails, or the agent's state violates an invariant, the
-//! process must not go on. Acknowledged writes are safe on disk, and the other servers take over.
+//! Terminates the process after a fatal error. The process must not continue if a disk operation fails or the agent's
+//! state violates an invariant. Acknowledged writes are safe on disk, and the other servers take over.
 
 use std::sync::OnceLock;
 
 /// The hook that runs before the process exits.
 static HOOK: OnceLock<Box<dyn Fn() + Send + Sync>> = OnceLock::new();
 
-/// Registers the hook that runs before the process exits, unless one is registered already.
+/// Registers the hook that runs before the process exits, unless a hook is already registered.
 pub(crate) fn set_hook(hook: Box<dyn Fn() + Send + Sync>) {
     let _ = HOOK.set(hook);
 }
 
-/// Logs the reason, and ends the process with status 1.
+/// Logs the reason, and exits with status 1.
 pub(crate) fn stop(why: &str) -> ! {
     exit(why, 1)
 }
 
-/// Logs the reason, and ends the process.
+/// Logs the reason, runs the hook, and exits with `status`.
 fn exit(why: &str, status: i32) -> ! {
     log(why);
     if let Some(hook) = HOOK.get() {
@@ -25,14 +25,14 @@ fn exit(why: &str, status: i32) -> ! {
     std::process::exit(status)
 }
 
-/// Guard for a thread that the agent cannot do without. If the thread panics, the process ends with Rust's exit status
-/// for a panic.
+/// A guard for a thread that the agent depends on. If the thread panics, the process exits with status 101, which is
+/// Rust's usual status for a panic.
 pub(crate) struct AbortOnPanic(pub(crate) &'static str);
 
 impl Drop for AbortOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            // The panic hook has already printed the panic's own message.
+            // The panic hook has already printed the panic message.
             exit(&format!("{} panicked, which is a bug: stopping the agent", self.0), 101);
         }
     }
@@ -52,7 +52,8 @@ mod tests {
 
     use crate::runtime::Runtime;
 
-    /// Runs one test of this program again, in a process of its own. Returns `None` in that process.
+    /// Runs one test of this binary again in a child process, and returns its output. Returns `None` inside the child
+    /// process.
     fn in_a_process(test: &str) -> Option<Output> {
         const MARK: &str = "LICTOR_TEST_DIES";
         if std::env::var_os(MARK).is_some() {

@@ -1,11 +1,11 @@
-//! Commands on this machine, and the processes that belong to them.
+//! Runs local commands and manages their process groups.
 //!
-//! A command is over when it has ended *and* no process holds its output any more. As with Consul, processes that it
-//! left in the background with the same output belong to it. Processes with an output or a process group of their own
-//! are left alone.
+//! A command is finished when it has exited *and* no process holds its output open. As in Consul, background processes
+//! that share the command's output count as part of the command. Processes with a separate output or process group are
+//! not affected.
 //!
-//! If the agent is killed, the commands' guards kill them ([`crate::guard`]). Without guards, they run on to their own
-//! end.
+//! If the agent is killed, each command's guard kills the command (see [`crate::guard`]). Without guards, the commands
+//! keep running until they exit.
 
 pub(crate) mod children;
 
@@ -23,8 +23,8 @@ use tokio::process::{Child, Command};
 use crate::guard::{Guard, Guarded, Order};
 use crate::task_tracker::TaskTracker;
 
-/// Returns the shell for commands given as a line: `$SHELL`, or else `/bin/sh`. Users for services may have a shell that
-/// only refuses to work.
+/// Returns the shell for running command lines: `$SHELL`, or else `/bin/sh`. Ignores shells such as `nologin`, which
+/// service accounts often have.
 #[must_use]
 pub fn shell() -> String {
     shell_of(std::env::var("SHELL").ok())
@@ -35,33 +35,35 @@ fn shell_of(given: Option<String>) -> String {
     given.filter(works).unwrap_or_else(|| "/bin/sh".to_owned())
 }
 
-/// Lock between starting processes and writing programs. A process that starts while a program's file is open for
-/// writing holds the file open for a moment, and the system runs no program that is open for writing ("text file
-/// busy"). So starting a process takes the lock shared, and writing a program takes it exclusively.
+/// A lock that keeps processes from starting while a program file is being written. A new process briefly inherits all
+/// open files, and the kernel refuses to execute a file that is open for writing ("text file busy"). Take the read lock
+/// to start a process, and the write lock to write a program.
 static STARTING: RwLock<()> = RwLock::new(());
 
-/// Environment variables, each with its name and value.
+/// Environment variables as pairs of name and value.
 type Env = [(String, String)];
 
-/// Process group whose leader has not been reaped, so that its ID cannot be reused yet. Dropping it kills all processes
-/// in the group.
+/// A process group. Its ID cannot be reused yet, because the group's leader has not been reaped. Dropping this value
+/// kills all processes in the group.
 pub(crate) struct Group {
     leader: Option<Leader>,
-    /// Whether the group has been sent a signal to end it. No process of such a group outlives the leader.
+    /// Whether the group has been signalled to terminate. If so, its remaining processes are killed when the leader
+    /// exits.
     is_ending: bool,
     tasks: TaskTracker,
 }
 
-/// Leader of a process group.
+/// The leader of a process group.
 enum Leader {
-    /// Child of this process.
+    /// A child of this process.
     Child(Child, Pid),
-    /// Child of a guard.
+    /// A child of a guard.
     Guarded(Guarded),
 }
 
 impl Group {
-    /// Starts a program with both outputs in one pipe, so that they stay in order, and without input.
+    /// Starts a program without standard input. Standard output and standard error share one pipe, so that they stay in
+    /// order.
     pub(crate) async fn start(tasks: &TaskTracker, program: &[&str]) -> io::Result<(Self, pipe::Receiver)> {
         Self::start_with_env(tasks, program, &[]).await
     }
@@ -73,7 +75,7 @@ impl Group {
         Ok((Self::start_writing_to(tasks, program, env, writer.try_clone()?, writer).await?, reader))
     }
 
-    /// Starts a program with these pipes as its standard output and standard error, and without input.
+    /// Starts a program with these pipes as its standard output and standard error, and without standard input.
     pub(crate) async fn start_writing_to(
         tasks: &TaskTracker,
         program: &[&str],
@@ -106,14 +108,15 @@ impl Group {
         }
     }
 
-    /// Waits for the leader's end. After that the group receives no signals.
+    /// Waits for the leader to exit. The group cannot be signalled afterwards.
     pub(crate) async fn wait(&mut self) -> io::Result<ExitStatus> {
         let status = match &mut self.leader {
             Some(Leader::Child(child, _)) => child.wait().await?,
             Some(Leader::Guarded(guarded)) => guarded.wait().await?,
             None => return Err(io::Error::other("the process has already been reaped")),
         };
-        // These signals fail if no process is left in the group. While one is left, the group's ID cannot be reused.
+        // These signals fail harmlessly if the group is empty. The group's ID cannot be reused while a process remains
+        // in it.
         match self.leader.take() {
             Some(Leader::Child(_, number)) if self.is_ending => {
                 let _ = kill_process_group(number, Signal::KILL);
@@ -129,7 +132,7 @@ impl Group {
         Ok(status)
     }
 
-    /// Ends a guard in the background, and reaps it.
+    /// Stops a guard, and reaps it in the background.
     fn end_guard(&self, guarded: Guarded) {
         if let Some(mut guard) = guarded.end() {
             self.tasks.spawn_last(async move {
@@ -144,7 +147,7 @@ impl Drop for Group {
         match self.leader.take() {
             Some(Leader::Child(mut leader, number)) => {
                 let _ = kill_process_group(number, Signal::KILL);
-                // The process must be reaped, or it stays a zombie.
+                // Reap the process, or it would remain a zombie.
                 self.tasks.spawn_last(async move {
                     let _ = leader.wait().await;
                 });
@@ -209,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shell_that_refuses_to_work_is_none() {
+    fn nologin_shell_falls_back_to_sh() {
         let shell = |given: &str| shell_of(Some(given.to_owned()));
         assert_eq!((shell("/bin/bash"), shell_of(None)), ("/bin/bash".to_owned(), "/bin/sh".to_owned()));
         for refusing in ["", "/usr/sbin/nologin", "/bin/false"] {
@@ -218,7 +221,7 @@ mod tests {
     }
 }
 
-/// Helpers for tests of commands.
+/// Helpers for tests that run commands.
 #[cfg(test)]
 pub(crate) mod testing {
     use std::path::Path;
@@ -238,7 +241,7 @@ pub(crate) mod testing {
         (tasks, end, inbox)
     }
 
-    /// Waits until a file contains this many process IDs, and returns them.
+    /// Waits until `file` contains `count` process IDs, and returns them.
     pub(crate) async fn numbers(file: &Path, count: usize) -> Vec<i32> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -251,14 +254,14 @@ pub(crate) mod testing {
         }
     }
 
-    /// Waits until a process is gone, even as a zombie of this process.
+    /// Waits until a process has exited. If it is a child of this process, also waits until it has been reaped.
     pub(crate) async fn gone(number: i32) {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let stat = std::fs::read_to_string(format!("/proc/{number}/stat")).unwrap_or_default();
             let mut fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
             let (state, parent) = (fields.next().unwrap_or_default(), fields.next().unwrap_or_default());
-            // Another parent may reap the process later. It is enough that it is dead, and is not a zombie of ours.
+            // Another parent may reap the process later, so a zombie with a different parent counts as gone.
             if stat.is_empty() || (state == "Z" && parent != std::process::id().to_string()) {
                 return;
             }
@@ -267,8 +270,8 @@ pub(crate) mod testing {
         }
     }
 
-    /// Returns a command that hangs with a child and a grandchild. All three hold the output and ignore SIGTERM. Each
-    /// writes its process ID to the file.
+    /// Returns a command that hangs with a child and a grandchild. All three processes hold the output open, ignore
+    /// SIGTERM, and write their process ID to `file`.
     pub(crate) fn hanging(file: &Path) -> String {
         let file = file.display();
         format!(

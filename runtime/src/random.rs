@@ -14,7 +14,7 @@ pub(crate) fn random_bytes<const N: usize>() -> [u8; N] {
         match rustix::rand::getrandom(&mut bytes[filled..], rustix::rand::GetRandomFlags::empty()) {
             Ok(count) => filled += count,
             Err(rustix::io::Errno::INTR) => {}
-            // Every supported Linux has this call.
+            // Every supported Linux kernel provides `getrandom`.
             Err(errno) => panic!("cannot get random bytes from the operating system: {errno}"),
         }
     }

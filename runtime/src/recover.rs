@@ -1,4 +1,4 @@
-//! Reads the state that a server has persisted, and repairs the files for further writes.
+//! Reads an agent's persisted state at startup, and repairs the files so that they can be written again.
 
 use std::fs::File;
 use std::io::{self, Read, Write as _};
@@ -15,10 +15,10 @@ use lictor_core::wal;
 use crate::disk::{Files, create_directory, is_full, sync_directory};
 use crate::error::StartError;
 
-/// Size of a read.
+/// The size of the read buffer.
 const BLOCK_BYTES: usize = 1 << 20;
 
-/// Deepest nesting of directories below the agent's own.
+/// The maximum depth of subdirectories under the `agent/` directory.
 const AGENT_DEPTH: usize = 4;
 
 const PEERS_INFO_TEXT: &str = "\
@@ -40,11 +40,12 @@ After the recovery, every entry that a surviving server had on disk is treated a
 server has are lost. A server that is not in the list must not rejoin the cluster with its old data.
 ";
 
-/// Reads a data directory, makes the repairs that recovery requests, and logs its warnings. If recovery refuses,
-/// nothing is changed. A client agent has no log: `raft/` is neither created nor read. `id` is the agent's own.
+/// Reads a data directory and runs recovery on it. Applies the resulting repairs and logs any warnings. No file is
+/// changed if recovery fails. A client agent has no log, so it neither creates nor reads `raft/`. `id` is this agent's
+/// ID.
 ///
-/// A server whose log has lost its end joins its cluster again under another ID, which `renew_id` persists; it returns `None` if the
-/// ID cannot change.
+/// A server that has lost the end of its log rejoins the cluster under a new ID. `renew_id` persists and returns that
+/// ID, or returns `None` if the ID cannot be changed.
 pub(crate) fn recover(
     directory: &Path,
     files: &mut Files,
@@ -66,7 +67,7 @@ pub(crate) fn recover(
     }
     let recovered = match recovery::recover_server(&mut on_disk, id) {
         Ok(recovered) => recovered,
-        // With its old ID, the server could vote a second time in a term in which it has voted. So the new one is durable before
+        // With its old ID, the server could vote twice in the same term. The new ID is therefore made durable before
         // anything else changes.
         Err(failure) if failure.can_rejoin() => match renew_id()? {
             Some(id) => {
@@ -78,10 +79,10 @@ pub(crate) fn recover(
                     _ => ("the raft log has lost its most recent entries", Position::START),
                 };
                 tracing::error!(
-                    "{what}. The rest of the log, up to entry {} of term {}, is moved to the raft/lost-* files. This \
-                     server rejoins its cluster with the new ID {id}, and is a non-voter until it has caught up. Check \
-                     the disk. If every server logs this error, the cluster cannot recover by itself: follow the \
-                     instructions in raft/lost-info.",
+                    "{what}. The remaining log, up to entry {} of term {}, is being moved to the raft/lost-* files. \
+                     This server will rejoin its cluster with the new ID {id}, and will be a non-voter until it has \
+                     caught up. Check the disk. If every server logs this error, the cluster cannot recover by \
+                     itself: follow the instructions in raft/lost-info.",
                     last.index,
                     last.term
                 );
@@ -91,7 +92,7 @@ pub(crate) fn recover(
         },
         Err(failure) => return Err(refuse(failure)),
     };
-    // A process that was killed may have created these entries without a sync.
+    // A killed process may have created directory entries without syncing them.
     for folder in &on_disk.folders {
         sync_directory(folder)?;
     }
@@ -121,11 +122,12 @@ fn refusal(directory: &Path, failure: Failure<StartError>) -> StartError {
     }
 }
 
-/// Writes the instructions for recovery from the loss of most servers, where operators will look for them.
+/// Writes a help file to `path` that explains how to recover from a lost quorum. Operators look for the instructions
+/// there.
 fn write_peers_info(path: &Path) -> Result<(), StartError> {
     match File::create_new(path).and_then(|mut file| file.write_all(PEERS_INFO_TEXT.as_bytes())) {
         Err(error) if is_full(&error) => {
-            // The next start writes it.
+            // Remove the partial file. The next start writes it again.
             let _ = std::fs::remove_file(path);
             Ok(())
         }
@@ -134,11 +136,11 @@ fn write_peers_info(path: &Path) -> Result<(), StartError> {
     }
 }
 
-/// Files of an agent that is about to start.
+/// The files of an agent that is about to start.
 struct OnDisk<'a> {
     directory: &'a Path,
     server: bool,
-    /// Directories that were listed.
+    /// The directories that have been listed.
     folders: Vec<PathBuf>,
 }
 
@@ -147,8 +149,8 @@ impl OnDisk<'_> {
         self.directory.join(name)
     }
 
-    /// Adds the names of all files in a directory, and in its subdirectories down to `depth`. Everything that is not a
-    /// directory counts as a file, and so do directories below that depth.
+    /// Adds the names of all files in a directory to `names`, descending `depth` levels into subdirectories. Deeper
+    /// directories are listed as if they were files. So is every other entry that is not a directory.
     fn list(&mut self, folder: &str, depth: usize, names: &mut Vec<FileName>) -> Result<(), StartError> {
         let path = self.path(folder);
         let failed = || StartError::io("read the directory", &path);
@@ -234,7 +236,7 @@ mod tests {
         assert_eq!(recovered.files.keys().collect::<Vec<_>>(), ["agent/pool", "agent/services/web"]);
         assert_eq!(recovered.files["agent/services/web"], "agent/services/web");
         assert!(!services.join("db.new").exists() && !directory.path().join(wal::DIRECTORY).exists());
-        // The files stay when the agent becomes a server.
+        // The files are kept when the agent becomes a server.
         assert_eq!(recover(directory.path(), &mut files, true, id, || Ok(None)).unwrap().files, recovered.files);
     }
 
@@ -244,14 +246,14 @@ mod tests {
         attempt(directory.path()).unwrap();
         let info = directory.path().join(PEERS_INFO);
         assert!(std::fs::read_to_string(&info).unwrap().contains("raft/peers.json"));
-        // The operator's own notes are left alone, and recovery does not warn about them.
+        // An operator's changes to the file are kept, and recovery does not warn about them.
         std::fs::write(&info, "mine").unwrap();
         assert_eq!(attempt(directory.path()).unwrap().warnings, Vec::<String>::new());
         assert_eq!(std::fs::read_to_string(&info).unwrap(), "mine");
     }
 
     #[test]
-    fn explained_peers_file_is_accepted() {
+    fn example_peers_file_is_accepted() {
         let directory = tempfile::tempdir().unwrap();
         attempt(directory.path()).unwrap();
         let (from, to) = (PEERS_INFO_TEXT.find("[\n").unwrap(), PEERS_INFO_TEXT.find("\n]").unwrap() + 2);

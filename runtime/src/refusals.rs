@@ -1,4 +1,4 @@
-//! Lines of the log about connections that a port refuses, which no number of them can flood.
+//! Rate-limited logging of rejected connections, so that a flood of connections cannot flood the log.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -7,7 +7,7 @@ use lictor_core::admission::{LINE_EVERY, Repeated};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep_until};
 
-/// Refused connections of one port.
+/// The log state for the rejected connections of one port.
 #[derive(Debug)]
 pub(crate) struct Refusals {
     port: u16,
@@ -15,19 +15,19 @@ pub(crate) struct Refusals {
 }
 
 impl Refusals {
-    /// Returns those of a listener.
+    /// Creates the log state for a listener's port.
     pub(crate) fn of(listener: &TcpListener) -> Self {
         Self { port: listener.local_addr().map_or(0, |address| address.port()), repeated: Repeated::default() }
     }
 
-    /// Logs that a connection was closed, or counts it if there was such a line a short time ago.
+    /// Logs that a connection was closed, or only counts it if a similar line was logged recently.
     pub(crate) fn note(&mut self, from: SocketAddr, why: fmt::Arguments<'_>) {
         if self.repeated.note(Instant::now()) {
             tracing::warn!("closed a connection from {from} to port {}: {why}", self.port);
         }
     }
 
-    /// Logs how many were counted, each time when that is due. Never returns; it may be dropped at any time.
+    /// Periodically logs the number of suppressed lines. Never returns, and is cancel safe.
     pub(crate) async fn report(&mut self) -> ! {
         loop {
             match self.repeated.due() {

@@ -1,7 +1,7 @@
-//! Host name resolution. The system's lookup blocks its thread, possibly for a long time.
+//! Host name resolution. The system resolver blocks its thread, possibly for a long time.
 //!
-//! What counts as an address is decided here, by the rules of Go and not by those of the system, which also reads `127.1`
-//! and octal numbers.
+//! IP addresses are parsed here by Go's rules, because the system resolver also accepts forms such as `127.1` and octal
+//! numbers.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6, ToSocketAddrs};
@@ -11,27 +11,28 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// Most lookups at the same time. Each one has a thread.
-const AT_ONCE: usize = 8;
+/// The maximum number of concurrent lookups. Each lookup occupies a thread.
+const MAX_CONCURRENT: usize = 8;
 
-/// Most lookups that wait for an answer.
-const WAITING: usize = 256;
+/// The maximum number of lookups that are running or queued.
+const MAX_PENDING: usize = 256;
 
-/// Timeout of a lookup.
+/// The timeout for a lookup.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Host as users write it, without brackets.
+/// A host as users write it, without brackets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Host<'a> {
     Ip(IpAddr),
-    /// Address with its zone: the network interface, by name or number, through which it is reached.
+    /// An IPv6 address with its zone. The zone is the name or number of the network interface that leads to the
+    /// address.
     Zoned(Ipv6Addr, &'a str),
     Name(&'a str),
 }
 
 impl<'a> Host<'a> {
-    /// Distinguishes addresses from names. Fails for numbers that the system's lookup would read as some IPv4 address,
-    /// and others as a different one: `010.0.0.1`, `0x7f.1`, `2130706433`.
+    /// Parses a host as an IP address or a name. Fails for ambiguous numeric forms that resolvers interpret
+    /// differently, such as `010.0.0.1`, `0x7f.1` and `2130706433`.
     pub(crate) fn parse(text: &'a str) -> io::Result<Self> {
         if let Ok(ip) = text.parse::<IpAddr>() {
             return Ok(Self::Ip(ip.to_canonical()));
@@ -39,7 +40,7 @@ impl<'a> Host<'a> {
         if let Some((ip, zone)) = text.split_once('%')
             && let Ok(ip) = ip.parse::<Ipv6Addr>()
         {
-            // IPv4 has no zones. Go ignores them, too.
+            // IPv4 has no zones, so ignore the zone of a mapped address, as Go does.
             return Ok(ip.to_ipv4_mapped().map_or(Self::Zoned(ip, zone), |ip| Self::Ip(ip.into())));
         }
         if text.split('.').all(is_number) {
@@ -50,7 +51,7 @@ impl<'a> Host<'a> {
     }
 }
 
-/// Returns whether C's `inet_aton` may take this for a part of an address.
+/// Returns whether C's `inet_aton` could parse `part` as a component of an address.
 fn is_number(part: &str) -> bool {
     match part.strip_prefix("0x").or_else(|| part.strip_prefix("0X")) {
         Some(digits) => digits.bytes().all(|digit| digit.is_ascii_hexdigit()),
@@ -58,7 +59,7 @@ fn is_number(part: &str) -> bool {
     }
 }
 
-/// Resolver that asks the system for the addresses of hosts. Clones are cheap and share their limits.
+/// A resolver that uses the system's host name lookup. Clones are cheap and share their limits.
 #[derive(Clone, Debug)]
 pub(crate) struct Resolver {
     threads: Arc<Semaphore>,
@@ -67,10 +68,10 @@ pub(crate) struct Resolver {
 
 impl Resolver {
     pub(crate) fn new() -> Self {
-        Self { threads: Arc::new(Semaphore::new(AT_ONCE)), waiting: Arc::new(Semaphore::new(WAITING)) }
+        Self { threads: Arc::new(Semaphore::new(MAX_CONCURRENT)), waiting: Arc::new(Semaphore::new(MAX_PENDING)) }
     }
 
-    /// Returns the addresses of a host in the system's order, without duplicates. There is at least one.
+    /// Returns the addresses of a host in the system's order, without duplicates. The result is never empty.
     pub(crate) async fn addresses(&self, name: &str) -> io::Result<Vec<IpAddr>> {
         let mut found = Vec::new();
         for endpoint in self.endpoints(name, 0).await? {
@@ -81,7 +82,8 @@ impl Resolver {
         Ok(found)
     }
 
-    /// Returns the same with a port, and with the zones that connections to link-local addresses need.
+    /// Returns the socket addresses for `host` and `port`. Link-local addresses include the IPv6 zone, which is needed
+    /// to connect to them.
     pub(crate) async fn endpoints(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         let mut found = match Host::parse(host)? {
             Host::Ip(ip) => vec![SocketAddr::new(ip, port)],
@@ -94,7 +96,8 @@ impl Resolver {
         Ok(found)
     }
 
-    /// Returns the number of a network interface. The system's lookup knows it, but only for link-local addresses.
+    /// Returns the index of the network interface `zone`. The system resolver reports the index only for link-local
+    /// addresses, so this function looks up a link-local address in that zone.
     async fn zone_number(&self, zone: &str) -> io::Result<u32> {
         match self.look_up(&format!("fe80::1%{zone}")).await.as_deref() {
             Ok([SocketAddr::V6(found), ..]) if found.scope_id() != 0 => Ok(found.scope_id()),
@@ -106,7 +109,7 @@ impl Resolver {
         let Ok(_waiting) = self.waiting.try_acquire() else {
             return Err(io::Error::other("too many concurrent DNS lookups"));
         };
-        let found = match timeout(TIMEOUT, self.ask(name.to_owned())).await {
+        let found = match timeout(TIMEOUT, self.system_lookup(name.to_owned())).await {
             Ok(found) => found?,
             Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the DNS lookup timed out")),
         };
@@ -116,9 +119,9 @@ impl Resolver {
         Ok(found)
     }
 
-    /// Runs the system's lookup on a thread. If the caller stops waiting, the lookup runs on, and its thread counts
-    /// until it ends.
-    async fn ask(&self, name: String) -> io::Result<Vec<SocketAddr>> {
+    /// Runs the system's lookup on a blocking thread. If the caller stops waiting, the lookup continues to run. It
+    /// counts towards the concurrency limit until it finishes.
+    async fn system_lookup(&self, name: String) -> io::Result<Vec<SocketAddr>> {
         let thread = self.threads.clone().acquire_owned().await.expect("the semaphore is never closed");
         let asking = tokio::task::spawn_blocking(move || {
             let _thread = thread;
@@ -146,12 +149,12 @@ mod tests {
         let resolver = Resolver::new();
         assert!(resolver.addresses("localhost").await.unwrap().iter().all(IpAddr::is_loopback));
         assert_eq!(resolver.addresses("::1").await.unwrap(), ["::1".parse::<IpAddr>().unwrap()]);
-        // A host name contains no blanks.
+        // A host name cannot contain spaces.
         assert!(resolver.addresses("no such host").await.is_err());
     }
 
     #[test]
-    fn only_plain_addresses_are_addresses() {
+    fn only_unambiguous_addresses_parse_as_ips() {
         let ip = |text: &str| Ok(Host::Ip(text.parse().unwrap()));
         let parse = |text| Host::parse(text).map_err(|error| error.kind());
         assert_eq!(parse("127.0.77.1"), ip("127.0.77.1"));
@@ -167,7 +170,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn zone_becomes_number_of_interface() {
+    async fn zone_resolves_to_interface_index() {
         let resolver = Resolver::new();
         for host in ["::1%lo", "fe80::1%lo"] {
             let found = resolver.endpoints(host, 80).await.unwrap();
@@ -183,10 +186,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn lookup_without_thread_times_out() {
         let resolver = Resolver::new();
-        let _all = resolver.threads.acquire_many(AT_ONCE as u32).await.unwrap();
+        let _all = resolver.threads.acquire_many(MAX_CONCURRENT as u32).await.unwrap();
         let error = resolver.addresses("localhost").await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-        let _none = resolver.waiting.acquire_many(WAITING as u32).await.unwrap();
+        let _none = resolver.waiting.acquire_many(MAX_PENDING as u32).await.unwrap();
         assert!(resolver.addresses("localhost").await.unwrap_err().to_string().contains("too many"));
     }
 }

@@ -1,11 +1,11 @@
-//! The data directory: its lock, and the server's ID. `recover.rs` reads the rest.
+//! Locks the data directory and manages the server's ID. `recover.rs` reads the remaining files.
 //!
-//! | name | what it holds |
+//! | name | contents |
 //! |---|---|
-//! | `lock` | locked by the agent that uses the directory; contains its process ID for readers |
+//! | `lock` | locked by the agent that uses the directory; contains that agent's process ID for diagnostics |
 //! | `node-id` | the server's stable ID, written once |
 //! | `raft/` | a server's log and its snapshots, see [`lictor_core::recovery`] |
-//! | `agent/` | small state files beside the log, see [`lictor_core::state_file`] |
+//! | `agent/` | small state files outside the log, see [`lictor_core::state_file`] |
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write as _};
@@ -26,21 +26,21 @@ const LOCK: &str = "lock";
 const NODE_ID: &str = "node-id";
 const NODE_ID_DRAFT: &str = "node-id.new";
 
-/// Data directory that this process has locked, until it is dropped or its agent stops.
+/// A data directory that this process has locked. The lock is held until this value is dropped or its agent stops.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
     lock: File,
     node_id: PeerId,
-    /// Whether the owner has chosen the ID.
+    /// Whether the caller specified the ID, in which case it must not change.
     is_id_fixed: bool,
 }
 
 impl DataDir {
-    /// Locks a data directory. If it does not exist, creates it with a new node ID.
+    /// Opens and locks a data directory. Creates the directory with a new node ID if it does not exist.
     ///
     /// # Errors
-    /// If another agent uses it, or it cannot be read and written.
+    /// Fails if another agent is using the directory, or if it cannot be read or written.
     pub fn open(path: impl Into<PathBuf>) -> Result<Self, StartError> {
         Self::open_with(path.into(), None)
     }
@@ -48,7 +48,8 @@ impl DataDir {
     /// Opens a directory as [`open`](Self::open) does, for a server whose ID is already known.
     ///
     /// # Errors
-    /// As with [`open`](Self::open), and if the directory belongs to a server with another ID.
+    /// Fails in the same cases as [`open`](Self::open), and also if the directory belongs to a server with a different
+    /// ID.
     pub fn open_as(path: impl Into<PathBuf>, node_id: PeerId) -> Result<Self, StartError> {
         Self::open_with(path.into(), Some(node_id))
     }
@@ -61,7 +62,7 @@ impl DataDir {
                 return Err(StartError::OtherNodeId { path, found, wanted: wanted.unwrap_or(found) });
             }
             Some(found) => found,
-            // With a new ID, the server could vote a second time in a term in which it has voted.
+            // With a new ID and its old log, the server could vote twice in the same term.
             None if wanted.is_none() && path.join(wal::DIRECTORY).exists() => {
                 return Err(StartError::MissingNodeId { path: path.join(NODE_ID) });
             }
@@ -89,13 +90,14 @@ impl DataDir {
     /// Reads a server's persisted state without changing any file.
     ///
     /// # Errors
-    /// If the files cannot be read, or a server would refuse to start from them.
+    /// Fails if the files cannot be read, or if a server would refuse to start from them.
     pub fn inspect(&self) -> Result<Recovered, StartError> {
         inspect(&self.path)
     }
 
-    /// Reads the persisted state, and repairs the files for further writes. Only a server has a log. The lock is
-    /// released when the returned files are dropped. Also returns the server's ID: it has another one if its log has lost its end.
+    /// Reads the persisted state, and repairs the files so that they can be written again. The log is read only if
+    /// `server` is set. The result includes the server's ID, which is newly generated if the end of the log was lost.
+    /// Dropping the returned files releases the directory's lock.
     pub(crate) fn restore(self, quota: Quota, server: bool) -> Result<(Recovered, Files, PeerId), StartError> {
         let ballast = Ballast::if_needed(&self.path).filter(|_| server);
         let mut files = Files::new(self.path.clone(), quota, self.lock).with_ballast(ballast);
@@ -113,7 +115,7 @@ impl DataDir {
     }
 }
 
-/// Creates a directory and its missing parents, so that each survives a power loss.
+/// Creates a directory and its missing parents durably.
 fn create_all(path: &Path) -> Result<(), StartError> {
     if path.exists() {
         return Ok(());
@@ -123,8 +125,8 @@ fn create_all(path: &Path) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Locks the directory against other agents. The system releases the lock whenever the process ends, so that a file
-/// left behind locks nobody out.
+/// Locks the directory against other agents. The kernel releases the lock when the process exits, so a stale lock file
+/// is harmless.
 fn lock(directory: &Path) -> Result<File, StartError> {
     let path = directory.join(LOCK);
     let mut options = OpenOptions::new();
@@ -147,7 +149,7 @@ fn lock(directory: &Path) -> Result<File, StartError> {
     }
     match file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id())) {
         Err(error) if !is_full(&error) => Err(StartError::io("write", &path)(error)),
-        // A server with a full disk must start, as it serves reads.
+        // A server with a full disk must still start, so that it can serve reads.
         _ => Ok(file),
     }
 }
@@ -165,7 +167,7 @@ fn read_node_id(directory: &Path) -> Result<Option<PeerId>, StartError> {
     }
 }
 
-/// Writes the node ID atomically: the file gets its name once its content is on disk.
+/// Writes the node ID atomically, by syncing a temporary file and then renaming it.
 fn write_node_id(directory: &Path, id: PeerId) -> Result<(), StartError> {
     let (draft, path) = (directory.join(NODE_ID_DRAFT), directory.join(NODE_ID));
     File::create(&draft)

@@ -1,4 +1,4 @@
-//! A running agent: starts its threads and sockets, and stops them.
+//! Starts and stops an agent's threads and sockets. `Runtime` is the entry point for programs that run an agent.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -25,49 +25,50 @@ use crate::event::Event;
 use crate::gossip::{GossipSockets, Pool};
 use crate::guard::Guard;
 use crate::handle::{Handle, Shared};
+use crate::inline::SharedDriver;
 use crate::io::Io;
 use crate::panic_abort;
 use crate::random::random_bytes;
 use crate::restore::DataDir;
 use crate::task_tracker::{TaskTracker, TaskTrackerEnd};
-use crate::tcp::{Limits, Listening, Protection};
+use crate::tcp::{Limits, Listening, Protection, ServerPort};
 use crate::tls::{ClusterKeys, PeerTls};
 
-/// Longest wait for another server to lead before this one stops.
+/// How long a leader that is shutting down waits for another server to take over.
 const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Options of an agent.
+/// The options for starting an agent.
 #[derive(Debug)]
 pub struct Options {
-    /// Configuration of the core. With a data directory, its ID must be the directory's.
+    /// The engine's configuration. If a data directory is used, the node ID must match the one stored there.
     pub config: Config,
-    /// Storage for the log.
+    /// Where the raft log is stored.
     pub storage: Storage,
-    /// Bound listener for the peers of a server. The system may have chosen its port. A client agent has none: its
-    /// messages arrive on the gossip port.
+    /// The bound listener on which a server accepts connections from peers. The OS may have chosen the port. A client
+    /// agent has no such listener and receives its messages on the gossip port.
     pub listener: Option<TcpListener>,
-    /// Bound sockets for gossip.
+    /// The bound sockets for the LAN gossip pool.
     pub gossip: GossipSockets,
-    /// Bound sockets for gossip among the servers of all datacenters; `None` if this agent takes no part in it.
+    /// The bound sockets for the WAN gossip pool, or `None` if this agent is not a member of that pool.
     pub wan: Option<GossipSockets>,
-    /// TLS of the connections to and from peers; `None` if they are not encrypted.
+    /// The TLS configuration for incoming and outgoing peer connections, or `None` if they are not encrypted.
     pub tls: Option<PeerTls>,
-    /// Most connections from one address of other agents (`limits.rpc_max_conns_per_client`). Without it, one address leaves a
-    /// quarter of all to others.
+    /// The maximum number of peer connections from a single address (`limits.rpc_max_conns_per_client`). If `None`, a
+    /// single address may use up to three quarters of all connections.
     pub connections_per_address: Option<usize>,
-    /// Seed of all random numbers in the core; see [`random_seed`](crate::random_seed).
+    /// The seed for the engine's random number generator. See [`random_seed`](crate::random_seed).
     pub seed: u64,
-    /// Program that kills the commands of health checks and remote execution if the agent is killed. Without it, they
-    /// run on to their own end.
+    /// A helper program that kills health check commands and remote execution commands if the agent is killed. If
+    /// `None`, those commands keep running until they exit.
     pub guard: Option<Guard>,
 }
 
 /// Storage for an agent's log.
 #[derive(Debug)]
 pub enum Storage {
-    /// In memory only: everything is lost when the agent stops. For development.
+    /// Keeps the log in memory only, so all data is lost when the agent stops. Intended for development.
     Memory,
-    /// In a data directory, up to a quota.
+    /// Keeps the log in a data directory, limited by a quota.
     Directory(DataDir, Quota),
 }
 
@@ -77,7 +78,8 @@ impl From<DataDir> for Storage {
     }
 }
 
-/// Running agent. Dropping it stops the agent as [`abort`](Self::abort) does, without waiting.
+/// A running agent. Dropping the `Runtime` stops the agent like [`abort`](Self::abort), but does not wait for it to
+/// stop.
 #[derive(Debug)]
 pub struct Runtime {
     handle: Handle,
@@ -104,11 +106,11 @@ impl std::fmt::Debug for Parts {
 }
 
 impl Runtime {
-    /// Starts an agent. This first reads the whole log. Must be called within a tokio runtime, which serves the
-    /// sockets.
+    /// Reads the whole log and starts an agent. Must be called within a tokio runtime, which performs the socket I/O.
     ///
     /// # Errors
-    /// If the log cannot be read or is corrupt, or the system refuses a thread or a socket.
+    ///
+    /// Fails if the log is unreadable or corrupt, or if a thread or socket cannot be set up.
     pub fn start(options: Options) -> Result<Self, StartError> {
         let Options { mut config, storage, listener, gossip, wan, tls, connections_per_address, seed, guard } = options;
         let gossip_address = gossip.address().map_err(StartError::Gossip)?;
@@ -117,6 +119,7 @@ impl Runtime {
             None => gossip_address,
         };
         let (events, inbox) = channel();
+        let shared_driver = Arc::new(SharedDriver::new(events.clone()));
 
         let path =
             if let Storage::Directory(directory, _) = &storage { Some(directory.path().to_owned()) } else { None };
@@ -131,7 +134,8 @@ impl Runtime {
                 config.id = id;
                 let refuse = |why| StartError::Refused { path: path.clone().unwrap_or_default(), why };
                 recovered.check(&config).map_err(refuse)?;
-                let (link, disk) = DiskThreads::start(files, events.clone()).map_err(StartError::Thread)?;
+                let (link, disk) = DiskThreads::start(files, events.clone(), Some(shared_driver.clone()))
+                    .map_err(StartError::Thread)?;
                 (recovered, link, Some(disk))
             }
         };
@@ -139,23 +143,28 @@ impl Runtime {
         let clock = Clock::start();
         config.local.time_of_day = clock::time_of_day();
         config.gossip.encryption.entropy = random_bytes();
+        config.limits.offload_rows.get_or_insert(lictor_core::api::LONG);
         let agent = Agent::new(config, seed, recovered, clock.now());
         let shared = Arc::new(Shared::new(clock, Arc::clone(agent.view())));
         let (tasks, tasks_end) = TaskTracker::new(tokio::runtime::Handle::current(), events.clone());
         let tasks = tasks.guarded(guard);
         let keys = ClusterKeys::new(agent.gossip().encryption().cloned()).map_err(StartError::Gossip)?;
-        let handle = Handle::new(shared.clone(), events.clone());
+        let handle = Handle::new(shared.clone(), events.clone(), shared_driver.clone());
         if let Some((issued, tls)) = tls.as_ref().and_then(PeerTls::issued).zip(tls.clone()) {
             tasks.spawn(auto_encrypt::keep_certified(issued, tls, keys.clone(), handle.clone()));
         }
         let issuer = tls.as_ref().and_then(|tls| auto_encrypt::Issuer::new(tls, &keys, &handle));
         let protection = Protection { tls, keys, issuer };
         let (wan_udp, wan_tcp) = wan.map(|sockets| (sockets.udp, sockets.tcp)).unzip();
-        let io = Io::start(gossip.udp, wan_udp, protection.clone(), tasks, path).map_err(StartError::Gossip)?;
-        let driver = Driver::new(agent, inbox, shared.clone(), link, io);
+        let published = shared.clone();
+        let server_port = ServerPort::new(Share::Server.size(), move || published.view.load().servers().clone());
+        let io = Io::start(gossip.udp, wan_udp, protection.clone(), server_port.clone(), tasks, path)
+            .map_err(StartError::Gossip)?;
+        let driver = Driver::new(agent, shared.clone(), link, io);
         let per_address = AddressLimit::new(connections_per_address);
         let listen = |listener, share: Share, pool| {
-            let limits = Limits { all: share.size(), per_address: per_address.clone() };
+            let server_port = (share == Share::Server).then(|| server_port.clone());
+            let limits = Limits { all: share.size(), per_address: per_address.clone(), share, server_port };
             Listening::start(listener, events.clone(), limits, protection.clone(), pool)
         };
         let mut listening = vec![listen(gossip.tcp, Share::Lan, Pool::Lan).map_err(StartError::Gossip)?];
@@ -169,7 +178,7 @@ impl Runtime {
             .name("lictor-agent".to_owned())
             .spawn(move || {
                 let _guard = panic_abort::AbortOnPanic("the agent thread");
-                driver.run();
+                shared_driver.run(driver, &inbox, clock);
             })
             .map_err(StartError::Thread)?;
 
@@ -188,50 +197,53 @@ impl Runtime {
         self.per_address.set(limit);
     }
 
-    /// Returns a handle to call the agent.
+    /// Returns a handle for making calls to the agent.
     #[must_use]
     pub fn handle(&self) -> Handle {
         self.handle.clone()
     }
 
-    /// Returns the address for peers.
+    /// Returns the local address on which the agent accepts peer connections.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Returns the address for gossip.
+    /// Returns the local address of the LAN gossip sockets.
     #[must_use]
     pub fn gossip_address(&self) -> SocketAddr {
         self.gossip_address
     }
 
-    /// Waits until the agent ends of its own accord, for example after it has left the pool, and returns the final
-    /// notice. The owner must then stop the agent, which answers calls until then.
+    /// Waits until the agent asks to be stopped, for example after leaving the gossip pool. Returns the agent's final
+    /// notice. The caller must then stop the agent, which keeps answering calls until then.
     pub fn ended(&self) -> impl Future<Output = Notice> + Send + use<> {
         let mut ended = self.shared.ended.subscribe();
         async move {
             let notice = ended.wait_for(Option::is_some).await.ok().and_then(|notice| notice.clone());
             match notice {
                 Some(notice) => notice,
-                // The owner has stopped the agent.
+                // The agent was stopped from outside, so there is no final notice.
                 None => std::future::pending().await,
             }
         }
     }
 
-    /// Shuts down gracefully: transfers leadership, if this server leads others; then accepts no more calls, waits for
-    /// writes that the disk already has and for their effects, and for half a second at most for writes that others carry
-    /// out. All calls that are still open end with [`Error::ShuttingDown`](lictor_core::api::Error::ShuttingDown), or with an error
-    /// that says that a write may have taken place. Closes the sockets and unlocks the data directory.
+    /// Shuts the agent down gracefully.
+    ///
+    /// A leader with followers first transfers its leadership. The agent then stops accepting calls. It waits for the
+    /// writes that it has already submitted to the disk to take effect, and waits up to half a second for writes that
+    /// other servers are handling. Any remaining call fails with
+    /// [`Error::ShuttingDown`](lictor_core::api::Error::ShuttingDown), or with an error saying that the write may have
+    /// been applied. Finally, the sockets are closed and the data directory is unlocked.
     pub async fn shutdown(self) {
-        // Without a successor, the others will elect one.
+        // If the transfer fails, the remaining servers elect a new leader.
         let _ = timeout(STEP_DOWN_TIMEOUT, self.handle.call(Call::new(Request::StepDown))).await;
         self.end(Event::Shutdown).await;
     }
 
-    /// Stops as if the process had been killed, except that the data directory is unlocked afterwards. Writes that the
-    /// disk has not started are discarded, and other agents are not informed.
+    /// Stops the agent as if the process had been killed, then unlocks the data directory. Disk writes that have not
+    /// started are discarded, and other agents are not notified.
     pub async fn abort(self) {
         if let Some(disk) = self.parts.as_ref().and_then(|parts| parts.disk.as_ref()) {
             disk.abort();
@@ -243,7 +255,7 @@ impl Runtime {
         let Some(Parts { agent, disk, tasks, listening }) = self.parts.take() else { return };
         stop(&self.shared, &self.events, how);
         let joined = tokio::task::spawn_blocking(move || {
-            // The agent's thread holds the link to the disk threads, which end when it is dropped.
+            // The agent thread owns the link to the disk threads, which exit when the link is dropped.
             let _ = agent.join();
             if let Some(disk) = disk {
                 disk.join();

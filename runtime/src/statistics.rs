@@ -1,4 +1,5 @@
-//! Statistics of a running agent. The core has no clock and keeps no history, so its owner counts notices and times the log.
+//! Collects statistics about a running agent, for its metrics. The engine has no clock and keeps no history, so the
+//! driver counts notices and times log operations.
 
 mod activity;
 
@@ -19,101 +20,103 @@ use crate::timer::{Timer, Times};
 use activity::Recorder;
 pub use activity::{Activity, Replication};
 
-/// Time between two samples of how long the followers have been silent.
+/// The sampling interval for follower contact times. Each sample is the time since the leader's last contact with a
+/// follower.
 const CONTACT_EVERY: Duration = Duration::from_secs(1);
 
-/// States of checks, in the order in which they are counted.
+/// The health check states, in the order in which their counts are reported.
 pub const CHECK_STATES: [&str; 3] = [PASSING, WARNING, CRITICAL];
 
-/// States of members, in the order in which they are counted.
+/// The gossip member states, in the order in which their counts are reported.
 pub const MEMBER_STATES: [&str; 4] = ["alive", "leaving", "left", "failed"];
 
-/// State of an agent at one moment.
+/// An agent's statistics at one point in time.
 #[derive(Clone, Debug)]
 pub struct Statistics {
-    /// The latest view, whose store can be counted on another thread.
+    /// The latest view, which lets another thread count the objects in the store.
     pub view: Arc<View>,
-    /// State of raft; `None` on a client agent.
+    /// The raft status, or `None` on a client agent.
     pub raft: Option<raft::Status>,
-    /// Health of the servers; `None` unless this one leads.
+    /// The health of the servers, or `None` if this agent is not the leader.
     pub health: Option<Health>,
-    /// The datacenter's pool.
+    /// Statistics for the LAN gossip pool.
     pub lan: Pool,
-    /// The pool of all datacenters' servers, if this agent is in it.
+    /// Statistics for the WAN gossip pool, if this agent is a member.
     pub wan: Option<Pool>,
-    /// Number of queries that wait for a change.
+    /// The number of blocking queries that are waiting for a change.
     pub blocked_queries: usize,
-    /// Number of other calls without an answer.
+    /// The number of calls that await a reply, excluding blocked queries.
     pub open_calls: usize,
-    /// Number of this agent's services.
+    /// The number of services registered with this agent.
     pub services: usize,
-    /// Numbers of this agent's checks, by [`CHECK_STATES`].
+    /// The number of this agent's health checks in each state, in the order of [`CHECK_STATES`].
     pub checks: [usize; 3],
-    /// Whether the catalog has these services and checks as they are.
+    /// Whether the catalog is up to date with this agent's services and checks.
     pub is_in_sync: bool,
-    /// Counts since the start.
+    /// Cumulative counters since the agent started.
     pub totals: Totals,
-    /// Times from a proposal of this leader to its commit.
+    /// The time from proposing an entry to committing it, measured while this server is the leader.
     pub commits: Times,
-    /// Times from a write of the log until it is durable.
+    /// The time from issuing a log write until the write is durable.
     pub writes: Times,
-    /// Times for which followers had been silent.
+    /// Samples of the time since the leader's last contact with each follower.
     pub contacts: Times,
-    /// Operations of the core, and replication.
+    /// Statistics about engine operations and replication.
     pub activity: Activity,
 }
 
-/// State of a gossip pool.
+/// Statistics for one gossip pool.
 #[derive(Clone, Copy, Debug)]
 pub struct Pool {
-    /// Numbers of members, by [`MEMBER_STATES`].
+    /// The number of members in each state, in the order of [`MEMBER_STATES`].
     pub members: [usize; 4],
-    /// Number of servers of this datacenter that are alive.
+    /// The number of live servers in this datacenter.
     pub live_servers: usize,
-    /// Lifeguard's local health: 0 is best.
+    /// The local health score of the Lifeguard failure detector, where 0 is the healthiest.
     pub health: u32,
-    /// Number of user events and intents that wait to be passed on.
+    /// The number of messages in the broadcast queue. These are user events, join announcements and leave
+    /// announcements.
     pub queued: usize,
-    /// Counts since the start.
+    /// Cumulative gossip counters since the agent started.
     pub counters: gossip::Counters,
 }
 
-/// Counts of what has happened since the start.
+/// Cumulative event counters since the agent started.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Totals {
-    /// Elections that this server has begun.
+    /// The number of elections that this server has started.
     pub campaigns: u64,
-    /// Elections that it has won.
+    /// The number of elections that this server has won.
     pub elections_won: u64,
-    /// Entries that it has appended as the leader.
+    /// The number of log entries that this server has appended as the leader.
     pub proposals: u64,
-    /// Snapshots of its own.
+    /// The number of snapshots that this server has taken.
     pub snapshots_taken: u64,
-    /// Snapshots that it has begun to send to followers.
+    /// The number of snapshot transfers to followers that this server has started.
     pub snapshots_sent: u64,
-    /// Snapshots of a leader that have replaced its log.
+    /// The number of snapshots that this server has installed from a leader.
     pub snapshots_installed: u64,
-    /// Members that have joined a pool.
+    /// The number of times that a member joined a gossip pool.
     pub members_joined: u64,
-    /// Members that have changed.
+    /// The number of times that a member was updated.
     pub members_updated: u64,
-    /// Members that have failed.
+    /// The number of times that a member was declared failed.
     pub members_failed: u64,
-    /// Members that have left.
+    /// The number of times that a member left a gossip pool.
     pub members_left: u64,
-    /// Times that others took this agent for failed.
+    /// The number of times that this agent refuted a gossip report of its own failure.
     pub refutations: u64,
-    /// User events for this agent.
+    /// The number of user events delivered to this agent.
     pub user_events: u64,
-    /// Invalid messages of other agents.
+    /// The number of invalid messages from other agents that were dropped.
     pub dropped_messages: u64,
-    /// Failed attempts to replicate the tokens of the primary datacenter.
+    /// The number of failed attempts to replicate ACL tokens from the primary datacenter.
     pub replication_failures: u64,
-    /// Whether the disk has been full since it last had room.
+    /// Whether the disk is full, according to the agent's latest notice about disk space.
     pub is_disk_full: bool,
 }
 
-/// Counts checks by [`CHECK_STATES`]. Any other state counts as critical.
+/// Counts the checks in each state, in the order of [`CHECK_STATES`]. An unknown state counts as critical.
 pub fn count_checks<'s>(states: impl Iterator<Item = &'s str>) -> [usize; 3] {
     let mut counts = [0; 3];
     for state in states {
@@ -122,13 +125,14 @@ pub fn count_checks<'s>(states: impl Iterator<Item = &'s str>) -> [usize; 3] {
     counts
 }
 
-/// Keeper of the statistics on the agent's thread. It times one commit and one write at a time, from the batch that begins it to the
-/// one that completes it. So its cost is that of a batch, not of the requests in it.
+/// Collects statistics on the agent thread. The observer times at most one commit and one write at a time. Each
+/// measurement runs from the batch that starts the operation to the batch that completes it. The overhead is therefore
+/// per batch, not per request.
 #[derive(Debug, Default)]
 pub(crate) struct Observer {
     totals: Totals,
     last_index: Index,
-    /// The entry that is being timed, with the term in which it was proposed.
+    /// The term, index and proposal time of the entry that is being timed.
     proposed: Option<(Term, Index, Instant)>,
     written: Option<(WriteSeq, Instant)>,
     next_contacts: Instant,
@@ -145,8 +149,8 @@ impl Observer {
         Self { last_index: agent.raft_status().last.index, ..Self::default() }
     }
 
-    /// Records what the batch from `now` to `end` has begun and completed. `written` is the last write of the log, and `durable`
-    /// the last one that is on disk.
+    /// Records the operations that started or completed in one batch. The batch began at `now` and finished at `end`.
+    /// `written` is the last log write issued, and `durable` is the last write that has reached the disk.
     pub(crate) fn observe_batch(
         &mut self,
         (now, end): (Instant, Instant),
@@ -221,7 +225,7 @@ impl Observer {
         }
     }
 
-    /// Returns the statistics, in time linear in the members and in this agent's checks.
+    /// Returns the current statistics. Takes time linear in the number of members and local checks.
     pub(crate) fn statistics(&self, agent: &Agent) -> Statistics {
         let view = Arc::clone(agent.view());
         let (blocked_queries, open_calls) = agent.open_calls();

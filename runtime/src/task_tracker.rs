@@ -1,4 +1,4 @@
-//! Tracker of the agent's background tasks. They end with the agent, which waits for them.
+//! Tracks the agent's background tasks, so that the runtime can cancel them and wait for them at shutdown.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -14,15 +14,16 @@ use tokio::time::timeout;
 use crate::event::Event;
 use crate::guard::Guard;
 
-/// Longest wait for the tasks when the agent stops. They only release their resources then.
+/// How long a shutdown waits for the tasks to finish. By then, the tasks only need to release their resources.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Owner of all tasks. Dropping it cancels them without waiting.
+/// The shutdown handle for all tracked tasks. Dropping the handle cancels the tasks without waiting for them.
 #[derive(Debug)]
 pub(crate) struct TaskTrackerEnd(watch::Sender<bool>);
 
 impl TaskTrackerEnd {
-    /// Cancels all tasks and waits until they end. Everything that can spawn new ones must be dropped before.
+    /// Cancels all tasks and waits for them to finish. Every `TaskTracker` held outside the tasks must be dropped
+    /// first.
     pub(crate) async fn end(self) {
         self.0.send_replace(true);
         if timeout(TIMEOUT, self.0.closed()).await.is_err() {
@@ -31,7 +32,7 @@ impl TaskTrackerEnd {
     }
 }
 
-/// Handle to spawn tasks. Clones are cheap.
+/// A handle for spawning tracked tasks. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub(crate) struct TaskTracker {
     runtime: Handle,
@@ -47,17 +48,17 @@ impl TaskTracker {
         (Self { runtime, events, end, guard: None }, TaskTrackerEnd(owner))
     }
 
-    /// Sets the guard for commands.
+    /// Sets the guard, which kills running commands if the agent is killed.
     pub(crate) fn guarded(self, guard: Option<Guard>) -> Self {
         Self { guard: guard.map(Arc::new), ..self }
     }
 
-    /// Returns the guard for commands, if there is one.
+    /// Returns the guard, if one is set. The guard kills running commands if the agent is killed.
     pub(crate) fn guard(&self) -> Option<&Guard> {
         self.guard.as_deref()
     }
 
-    /// Spawns a task that is dropped when the agent stops.
+    /// Spawns a task that is cancelled when the agent stops.
     pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
         let mut end = self.end.clone();
         let task = async move {
@@ -70,7 +71,7 @@ impl TaskTracker {
         self.runtime.spawn(task).abort_handle()
     }
 
-    /// Spawns a task that the agent waits for when it stops.
+    /// Spawns a task that is not cancelled when the agent stops. Shutdown waits for the task instead.
     pub(crate) fn spawn_last(&self, work: impl Future<Output = ()> + Send + 'static) {
         let end = self.end.clone();
         self.runtime.spawn(async move {
@@ -81,7 +82,7 @@ impl TaskTracker {
 
     /// Sends an input to the agent.
     pub(crate) fn send(&self, input: Input) {
-        // A stopped agent needs no answer.
+        // Sending fails only if the agent has stopped and no longer needs the input.
         let _ = self.events.send(Event::Input(input));
     }
 
@@ -90,7 +91,7 @@ impl TaskTracker {
         &self.events
     }
 
-    /// Returns the runtime of the tasks.
+    /// Returns the tokio runtime on which the tasks run.
     pub(crate) fn runtime(&self) -> &Handle {
         &self.runtime
     }
@@ -103,7 +104,7 @@ mod tests {
 
     use super::*;
 
-    /// Counts when it is dropped.
+    /// Increments a counter when dropped.
     struct Counted(Arc<AtomicU32>);
 
     impl Drop for Counted {
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn end_cancels_tasks_and_waits_for_last_ones() {
+    async fn end_cancels_tasks_and_waits_for_spawn_last_tasks() {
         let (events, _inbox) = channel();
         let (tasks, end) = TaskTracker::new(Handle::current(), events);
         let gone = Arc::new(AtomicU32::new(0));

@@ -1,12 +1,18 @@
-//! Framed TCP between peers. Each agent listens, and opens one connection to each peer that it sends messages to.
-//! Replies arrive on a connection that the peer opened. Gossip over a stream uses a short connection of its own each
-//! time.
+//! Framed TCP between peers. Each agent listens, and opens one connection to each peer that it sends messages to. A
+//! server replies to a client agent on that agent's connection (`return_paths.rs`). All other replies arrive on a
+//! connection that the peer opened. Each gossip message that is sent over TCP uses a separate, short-lived connection.
 
 mod inbound;
 mod once;
 mod outbound;
 mod protection;
+mod queue;
+mod reader;
+mod return_paths;
 mod roles;
+mod server_port;
+#[cfg(test)]
+mod server_port_tests;
 #[cfg(test)]
 mod tests;
 mod window;
@@ -20,16 +26,22 @@ pub(crate) use inbound::{Limits, Listening};
 pub(crate) use once::Streams;
 pub(crate) use outbound::Peers;
 pub(crate) use protection::Protection;
+pub(crate) use server_port::ServerPort;
 
-/// Idle time after which a vanished peer's connection is probed.
+/// How long a connection stays open for remaining replies. The period starts when the side that opened the connection
+/// shuts it down.
+const LINGER: Duration = Duration::from_secs(1);
+
+/// The idle time before TCP keepalive probes start. The probes detect peers that have vanished.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// Longest time that sent bytes may stay unacknowledged before the connection is closed. TCP's own timeout would keep a
-/// healed partition silent for up to as long as it lasted. A peer that only pauses reading has longer: see [`window`].
+/// How long sent bytes may remain unacknowledged before the connection is closed. This timeout speeds up recovery from
+/// a partition. With TCP's default backoff, a partition of one minute could leave a connection silent for another
+/// minute after it heals. A peer that has only paused reading gets more time: see [`window`].
 const UNACKNOWLEDGED: Duration = Duration::from_secs(3);
 
-/// Sets the socket options of connections between peers. A socket that refuses them works too, but notices failures
-/// later.
+/// Sets the socket options for a peer connection. If an option cannot be set, the connection still works but detects
+/// failures more slowly.
 fn prepare(stream: &TcpStream) {
     let socket = SockRef::from(stream);
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3).with_retries(3);

@@ -1,4 +1,4 @@
-//! Durations of one kind of operation, for metrics.
+//! Records the durations of operations for the agent's metrics.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -7,40 +7,42 @@ use std::time::{Duration, Instant};
 use prometheus::core::Metric as _;
 use prometheus::{Histogram, HistogramOpts, proto};
 
-/// Upper bounds of the buckets in seconds, from a read out of memory to the longest blocking query.
+/// The upper bounds of the histogram buckets, in seconds. They range from an in-memory read to the longest blocking
+/// query.
 const BUCKETS: [f64; 16] =
     [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 660.0];
 
-/// Most durations that are kept one by one.
+/// The maximum number of individual samples that a timer keeps.
 const RECENT: usize = 1024;
 
-/// Time after its end for which an operation is recent.
+/// How long an operation counts as recent after it has finished.
 const WINDOW: Duration = Duration::from_secs(60);
 
-/// Histogram of all durations since the start, and the latest ones themselves, from which quantiles follow. It takes memory
-/// only once it is used.
+/// Records the durations of one kind of operation. A timer keeps a cumulative histogram, plus the most recent samples
+/// for computing quantiles. It allocates nothing until it is first used.
 #[derive(Debug, Default)]
 pub struct Timer {
     histogram: OnceLock<Histogram>,
-    /// Ends and seconds of the latest operations, the oldest first.
+    /// The end time and the duration in seconds of each recent operation, oldest first.
     recent: Mutex<VecDeque<(Instant, f64)>>,
 }
 
-/// Content of a [`Timer`] at one moment.
+/// The contents of a [`Timer`] at one point in time.
 #[derive(Clone, Debug)]
 pub struct Times {
-    /// All durations since the start, in seconds.
+    /// The histogram of all recorded durations, in seconds.
     pub histogram: proto::Histogram,
-    /// Seconds of the operations of the last minute, the oldest first: the latest 1,024 at most.
+    /// The durations in seconds of the operations that finished in the last minute, oldest first. Limited to the latest
+    /// 1,024.
     pub recent: Vec<f64>,
 }
 
 impl Timer {
-    /// Records an operation that took so long, and had its end then.
+    /// Records an operation that took `duration` and finished at `end`.
     pub fn record(&self, duration: Duration, end: Instant) {
         let seconds = duration.as_secs_f64();
         self.histogram.get_or_init(histogram).observe(seconds);
-        // The list stays valid after a panic.
+        // A panic cannot leave the queue inconsistent, so poisoning is ignored.
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         if recent.len() == RECENT {
             recent.pop_front();
@@ -48,13 +50,13 @@ impl Timer {
         recent.push_back((end, seconds));
     }
 
-    /// Records an operation that ends now.
+    /// Records an operation that began at `start` and has just finished.
     pub fn record_since(&self, start: Instant) {
         let end = Instant::now();
         self.record(end - start, end);
     }
 
-    /// Returns what was recorded.
+    /// Returns the histogram and the recent samples.
     #[must_use]
     pub fn read(&self) -> Times {
         let now = Instant::now();
@@ -65,7 +67,8 @@ impl Timer {
     }
 }
 
-/// Makes a histogram that is in no registry: whoever reads it gives it its name.
+/// Creates an unregistered histogram. Its name is a placeholder, because the code that exports the metric supplies the
+/// real name.
 fn histogram() -> Histogram {
     let options = HistogramOpts::new("timer", "Durations.").buckets(BUCKETS.to_vec());
     Histogram::with_opts(options).expect("the buckets are in ascending order")
@@ -86,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn old_durations_are_not_recent() {
+    fn old_durations_are_excluded_from_recent_samples() {
         let Some(long_ago) = Instant::now().checked_sub(WINDOW) else { return };
         let timer = Timer::default();
         timer.record(Duration::from_secs(1), long_ago);

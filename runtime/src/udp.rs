@@ -1,5 +1,5 @@
-//! Datagrams between the members of a gossip pool. Gossip tolerates loss, so nothing here blocks: a datagram that finds
-//! a full buffer is dropped.
+//! The UDP transport for gossip. Gossip tolerates packet loss, so this module never blocks: a datagram is dropped if a
+//! buffer is full.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -17,20 +17,20 @@ use crate::event::Event;
 use crate::gossip::Pool;
 use crate::task_tracker::TaskTracker;
 
-/// Requested size of the system's buffers in each direction. The system may grant less.
-const SYSTEM_BYTES: usize = 2 << 20;
+/// The requested size of the socket's send and receive buffers. The OS may grant less.
+const SOCKET_BUFFER_BYTES: usize = 2 << 20;
 
-/// Most bytes of datagrams that the agent has not processed, including an overhead for each one.
+/// The size limit of the agent's datagram queue, in bytes. Each datagram counts with its length plus a fixed overhead.
 const UNREAD_BYTES: usize = 4 << 20;
 const COST_BYTES: usize = 128;
 
-/// Largest datagram.
-const LONGEST: usize = 1 << 16;
+/// The maximum size of a datagram.
+const MAX_DATAGRAM_BYTES: usize = 1 << 16;
 
-/// Shortest time between two log lines about dropped datagrams.
+/// The minimum interval between warnings about dropped datagrams.
 const DROPPED_EVERY: Duration = Duration::from_secs(10);
 
-/// Sender of datagrams.
+/// The sending side of a gossip UDP socket.
 #[derive(Debug)]
 pub(crate) struct Datagrams {
     socket: std::net::UdpSocket,
@@ -38,11 +38,11 @@ pub(crate) struct Datagrams {
 }
 
 impl Datagrams {
-    /// Starts to receive datagrams from a bound socket.
+    /// Spawns a task that receives datagrams from the bound `socket`, and returns the sending side.
     pub(crate) fn start(socket: std::net::UdpSocket, tasks: &TaskTracker, pool: Pool) -> io::Result<Self> {
         for (what, result) in [
-            ("SO_RCVBUF", SockRef::from(&socket).set_recv_buffer_size(SYSTEM_BYTES)),
-            ("SO_SNDBUF", SockRef::from(&socket).set_send_buffer_size(SYSTEM_BYTES)),
+            ("SO_RCVBUF", SockRef::from(&socket).set_recv_buffer_size(SOCKET_BUFFER_BYTES)),
+            ("SO_SNDBUF", SockRef::from(&socket).set_send_buffer_size(SOCKET_BUFFER_BYTES)),
         ] {
             if let Err(error) = result {
                 tracing::debug!("cannot set {what} on the gossip socket: {error}");
@@ -58,7 +58,7 @@ impl Datagrams {
         Ok(Self { socket, is_ipv6 })
     }
 
-    /// Sends a datagram, or drops it if the system's buffer is full. Never blocks.
+    /// Sends a datagram, or drops it if the socket's send buffer is full. Never blocks.
     pub(crate) fn send(&self, to: SocketAddr, bytes: &[u8]) {
         let address = match to.ip() {
             // A dual-stack socket needs IPv4 addresses in their IPv6 form.
@@ -71,15 +71,15 @@ impl Datagrams {
     }
 }
 
-/// Passes every datagram to the agent, or drops it if too many are unprocessed.
+/// Forwards received datagrams to the agent, and drops them while the agent's backlog is full.
 async fn receive(socket: UdpSocket, tasks: TaskTracker, pool: Pool) {
     let unread = Arc::new(Semaphore::new(UNREAD_BYTES));
-    let mut buffer = vec![0; LONGEST];
+    let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
     let mut dropped = Dropped::default();
     loop {
         let (length, from) = match socket.recv_from(&mut buffer).await {
             Ok(received) => received,
-            // An immediate retry might only waste CPU time.
+            // Pause so that a persistent error does not cause a busy loop.
             Err(error) => {
                 tracing::warn!("cannot receive datagrams: {error}");
                 sleep(Duration::from_millis(100)).await;
@@ -99,7 +99,7 @@ async fn receive(socket: UdpSocket, tasks: TaskTracker, pool: Pool) {
     }
 }
 
-/// Counter of datagrams that were dropped because the agent was busy.
+/// Counts the datagrams that were dropped because the agent was busy.
 #[derive(Debug, Default)]
 struct Dropped {
     suppressed: u64,
@@ -157,7 +157,7 @@ mod tests {
             there.send(from, b"yes");
             assert_eq!(next(&mine), (at_there, Bytes::from_static(b"yes")));
         }
-        // Datagrams that are too large or cannot be sent do no harm.
+        // A datagram that is too large or cannot be sent does not affect later ones.
         here.send(at_there, &vec![7; 70_000]);
         here.send("[::1]:9".parse().unwrap(), b"lost");
         here.send(at_there, b"and on");
@@ -189,7 +189,8 @@ mod tests {
                 unread.push(inbox.recv_timeout(TIMEOUT).unwrap());
             }
         }
-        // A datagram that fits into the remaining space arrives after all earlier ones were handled.
+        // A short datagram still fits in the backlog. Its arrival shows that all earlier datagrams were queued or
+        // dropped.
         sender.send_to(b"short", at_here).unwrap();
         assert_eq!(next(&inbox).1, "short");
         drop(unread);

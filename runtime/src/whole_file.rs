@@ -1,4 +1,5 @@
-//! Reads files as a whole that users name. None may be longer than is of any use: a device such as `/dev/zero` has no end.
+//! Reads user-specified files into memory. Every read has a size limit, because the path may name an endless device
+//! such as `/dev/zero`.
 
 use std::fs::File;
 use std::io::{Error, ErrorKind, Read, Result};
@@ -7,15 +8,17 @@ use std::path::Path;
 /// Reads a file of at most `limit` bytes.
 ///
 /// # Errors
-/// If it cannot be read, or is longer.
+///
+/// Fails if the file cannot be read or is larger than `limit` bytes.
 pub fn read_file(path: &Path, limit: u64) -> Result<Vec<u8>> {
     read_all(File::open(path)?, limit)
 }
 
-/// Reads up to the end, which must come within `limit` bytes.
+/// Reads `from` to its end, up to a maximum of `limit` bytes.
 ///
 /// # Errors
-/// If reading fails, or there is more.
+///
+/// Fails if a read fails or the input is larger than `limit` bytes.
 pub fn read_all(from: impl Read, limit: u64) -> Result<Vec<u8>> {
     let mut content = Vec::new();
     from.take(limit + 1).read_to_end(&mut content)?;
@@ -31,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endless_files_are_refused() {
+    fn input_over_the_size_limit_is_rejected() {
         let error = read_file(Path::new("/dev/zero"), 3 << 10).unwrap_err();
         assert_eq!(error.to_string(), "the input exceeds the size limit of 3 KiB");
         assert_eq!(read_all(&b"four"[..], 4).unwrap(), b"four");

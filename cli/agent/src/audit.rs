@@ -1,7 +1,8 @@
-//! The file of the audit log: its settings, and the thread that writes the [`Backlog`] to it.
+//! The audit log file. This module has the file's settings and the thread that writes the [`Backlog`] to the file.
 //!
-//! No `audit` block stops the agent, because release 0.2.0 accepted and ignored all of them. A setting that cannot be followed
-//! causes a warning that says what happens instead, and a file that cannot be opened is treated like one that cannot be written.
+//! An invalid `audit` block never prevents the agent from starting, because release 0.2.0 accepted and ignored the
+//! block. For each unsupported setting, a warning says what the agent does instead. A failure to open the file is
+//! handled like a failure to write to it.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,13 +21,15 @@ use crate::blocking::{TIMEOUT, unblock};
 use crate::log::{AUDIT_NAME, LogFile, RotatingFile, names_directory};
 use crate::settings::{AuditSink, PartialConfig};
 
-/// The pause after a failed write.
+/// The delay before retrying a failed open or write.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// The pause after a write that has caught up with the queue. It bounds the rate of syncs, which compete with those of the raft log.
+/// The pause between writes. It applies once the writer thread has caught up with the queue. Pausing reduces the number
+/// of syncs, which compete with the raft log's syncs.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// The rotation of the file in the data directory, unless a sink sets it. That file must not fill the disk of the raft log.
+/// The default rotation size for an audit log in the data directory. Rotation keeps the audit log from filling the
+/// disk, which also holds the raft log.
 const DEFAULT_FILE_BYTES: usize = 32 << 20;
 const DEFAULT_FILES_KEPT: usize = 7;
 
@@ -39,7 +42,8 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Reads the settings. Returns `None` if the audit log is disabled, or has neither a sink nor a data directory.
+    /// Reads the settings. Returns `None` if the audit log is disabled, or if neither a sink nor a data directory is
+    /// configured.
     pub(crate) fn of(
         config: &PartialConfig,
         data_dir: Option<&Path>,
@@ -63,7 +67,8 @@ impl Settings {
     }
 }
 
-/// Returns the file of the first usable sink, or else a file in the data directory.
+/// Chooses the audit log file. This is the first usable sink's file. If no sink is usable, it is a file in the data
+/// directory.
 fn choose_file(config: &PartialConfig, data_dir: Option<&Path>, warnings: &mut Vec<String>) -> Option<LogFile> {
     let mut file: Option<LogFile> = None;
     let mut pathless = None;
@@ -82,22 +87,24 @@ fn choose_file(config: &PartialConfig, data_dir: Option<&Path>, warnings: &mut V
                 let chosen = file.insert(file_of(name, sink, Path::new(path), warnings)).path();
                 if chosen.parent().is_some_and(|parent| !parent.as_os_str().is_empty() && !parent.is_dir()) {
                     warnings.push(format!(
-                        "audit.sink {name:?}: no record is written until the directory of {} exists: create it",
+                        "audit.sink {name:?}: the directory of {} does not exist: create the directory, or no audit \
+                         records can be written",
                         chosen.display()
                     ));
                 }
                 continue;
             }
         };
-        warnings.push(format!("audit.sink {name:?} is not a destination of records, because {why}"));
+        warnings.push(format!("audit.sink {name:?} receives no audit records, because {why}"));
     }
     if file.is_some() {
         return file;
     }
-    let remedy = "add a block such as sink \"file\" { path = \"/var/log/lictor/audit.json\" } to audit";
+    let remedy = "add a block such as sink \"file\" { path = \"/var/log/lictor/audit.json\" } inside the audit block";
     let Some(directory) = data_dir else {
         warnings.push(format!(
-            "no request is recorded, because the audit log has no usable sink and -dev has no data directory: {remedy}"
+            "requests are not recorded, because the audit log has no usable sink and a -dev agent has no data \
+             directory: {remedy}"
         ));
         return None;
     };
@@ -106,13 +113,13 @@ fn choose_file(config: &PartialConfig, data_dir: Option<&Path>, warnings: &mut V
     sink.rotate_max_files.get_or_insert(DEFAULT_FILES_KEPT);
     let path = directory.join(AUDIT_NAME);
     warnings.push(format!(
-        "the audit log has no usable sink, so it is written to {}, where rotation deletes old records: {remedy}",
+        "the audit log has no usable sink, so records are written to {}, where rotation deletes old records: {remedy}",
         path.display()
     ));
     Some(file_of(name, &sink, &path, warnings))
 }
 
-/// Returns the file of a sink, and warns about each value that is replaced.
+/// Returns the file settings of a sink. Replaces each unsupported value and adds a warning about it.
 fn file_of(name: &str, sink: &AuditSink, path: &Path, warnings: &mut Vec<String>) -> LogFile {
     let (mode, shown_mode) = match sink.mode.as_deref().map(|mode| mode.trim_start_matches('0')) {
         Some("640") => (0o640, None),
@@ -143,7 +150,7 @@ pub(crate) struct AuditLog {
     is_closed: AtomicBool,
 }
 
-/// The owner of the writing thread. Dropping it ends the thread once the queue is written.
+/// A handle to the writer thread. When the handle is dropped, the thread writes the remaining lines and then stops.
 pub(crate) struct Writer(pub(crate) Arc<AuditLog>);
 
 impl Writer {
@@ -158,10 +165,10 @@ impl Writer {
                 writing.write_to(file);
             }
         });
-        thread.map(|_| Self(log)).map_err(|error| format!("cannot start the thread of the audit log: {error}"))
+        thread.map(|_| Self(log)).map_err(|error| format!("cannot start the audit log's writer thread: {error}"))
     }
 
-    /// Waits until the queue is written, for at most [`TIMEOUT`].
+    /// Waits until all queued lines have been written. Gives up after [`TIMEOUT`].
     pub(crate) async fn flush(&self) {
         let log = Arc::clone(&self.0);
         unblock(move || {
@@ -169,7 +176,7 @@ impl Writer {
             let bytes = waited.unwrap_or_else(PoisonError::into_inner).0.health(Instant::ZERO).queued_bytes;
             if bytes > 0 {
                 error!(
-                    "audit: {bytes} bytes of records are lost, because the agent stops before they could be written"
+                    "audit: lost {bytes} bytes of records, because the agent is stopping before they could be written"
                 );
             }
         })
@@ -179,7 +186,7 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        // The lock keeps the thread from missing the notification.
+        // Hold the lock, so that the writer thread cannot miss the notification.
         let _backlog = self.0.backlog();
         self.0.is_closed.store(true, Ordering::Relaxed);
         self.0.queued.notify_one();
@@ -196,7 +203,7 @@ impl AuditLog {
         self.backlog().health(self.agent.clock().now())
     }
 
-    /// Returns the section `audit` of the statistics in `/v1/agent/self`.
+    /// Returns the `audit` section of the statistics in `/v1/agent/self`.
     pub(crate) fn statistics(&self) -> Map<String, Value> {
         let health = self.health();
         let mut section = json!({ "written": health.written.to_string(), "lost": health.lost.to_string() });
@@ -213,7 +220,7 @@ impl AuditLog {
         backlog.poll_batch(self.agent.clock().now())
     }
 
-    /// Opens the file, and retries until that succeeds. Returns `None` if the log is closed first.
+    /// Opens the file, retrying until it succeeds. Returns `None` if the log is closed first.
     fn open(&self) -> Option<RotatingFile> {
         let mut has_failed = false;
         loop {
@@ -225,8 +232,8 @@ impl AuditLog {
                     return Some(file);
                 }
                 Err(cause) if !has_failed => error!(
-                    "audit: {cause}. Create the directory and let the agent write to it. Until then, records are queued \
-                     in memory"
+                    "audit: {cause}. Create the audit log's directory and make it writable by the agent. Until then, \
+                     records are queued in memory"
                 ),
                 Err(_) if self.is_closed.load(Ordering::Relaxed) => return None,
                 Err(_) => {}
@@ -243,7 +250,7 @@ impl AuditLog {
             let result = result.map_err(|error| format!("cannot write {}: {error}", file.path().display()));
             match &result {
                 Err(cause) if !has_failed => error!("audit: {cause}. Records are queued in memory until this is fixed"),
-                Ok(()) if has_failed => info!("audit: the log is being written again"),
+                Ok(()) if has_failed => info!("audit: resumed writing to the audit log"),
                 _ => {}
             }
             has_failed = result.is_err();
@@ -291,7 +298,7 @@ mod tests {
     use super::*;
     use crate::settings::ParsedFile;
 
-    /// Returns the path of the log, and all warnings, for a value of `audit`.
+    /// Returns the log's path and all warnings for the given `audit` block.
     fn planned(audit: &Value, data_dir: Option<&str>) -> (Option<String>, String) {
         let parsed = ParsedFile::of(json!({ "audit": audit, "log_file": "/agent.log" }).as_object().unwrap()).unwrap();
         assert_eq!(parsed.unknown, []);
@@ -301,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn every_audit_block_is_accepted_with_a_warning_about_what_is_not_followed() {
+    fn unsupported_audit_blocks_are_accepted_with_a_warning() {
         let sink = |sink: Value| json!({ "enabled": true, "sink": { "s": sink } });
         let (own, default) = (Some("/a"), Some("/data/audit.json"));
         for (audit, path, warning) in [
@@ -310,11 +317,11 @@ mod tests {
             (json!({ "enabled": true, "sink": { "path": "/a" } }), default, "must be a named block"),
             (json!({ "enabled": true, "rpc_enabled": true }), default, "requests between agents are not recorded"),
             (json!([{ "enabled": true }, { "read": true }]), default, "'audit.read' is unknown"),
-            (json!({ "enabled": "true" }), None, "no request is recorded unless"),
+            (json!({ "enabled": "true" }), None, "records no requests unless"),
             (json!({ "enable": true }), None, "'audit.enable' is unknown"),
             (json!({ "sink": { "s": { "path": "/a" } } }), None, "audit.enabled is not set"),
             (json!(true), None, "'audit' must be an object"),
-            (sink(json!({ "path": "/none/a" })), Some("/none/a"), "until the directory of /none/a exists"),
+            (sink(json!({ "path": "/none/a" })), Some("/none/a"), "the directory of /none/a does not exist"),
             (sink(json!({})), default, "it has no path"),
             (sink(json!({ "path": "/agent.log" })), default, "the same as log_file"),
             (sink(json!({ "path": "/a", "type": "syslog" })), default, "its type is not"),
@@ -333,7 +340,7 @@ mod tests {
             assert!(planned.as_deref() == path && warnings.contains(warning), "{audit}: {planned:?} {warnings}");
         }
         let (path, warnings) = planned(&json!({ "enabled": true }), None);
-        assert!(path.is_none() && warnings.contains("no request is recorded"), "{warnings}");
+        assert!(path.is_none() && warnings.contains("requests are not recorded, because"), "{warnings}");
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! Ports that the operating system chooses, for embedded agents and for `-ports=auto`.
+//! Lets the operating system choose the ports, for embedded agents and for `-ports=auto`.
 //!
-//! An agent with a data directory remembers these ports. The raft log lists the servers by address, so servers that all
-//! came back on new ports could not find each other.
+//! An agent with a data directory saves these ports and reuses them after a restart. The raft log lists servers by
+//! address, so the servers could not find each other if they all restarted on new ports.
 
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
@@ -10,10 +10,12 @@ use std::path::Path;
 use crate::plan::Ports;
 use crate::settings::PartialConfig;
 
-/// The file in the data directory. It contains the server, LAN gossip and WAN gossip ports, with 0 for an unused one.
+/// The name of the ports file in the data directory. The file contains the server, LAN gossip and WAN gossip ports,
+/// with 0 for an unused port.
 const FILE: &str = "embedded-ports";
 
-/// Returns defaults that let the operating system choose every port that is enabled by default.
+/// Returns default settings that let the operating system choose the ports. Ports that are disabled by default stay
+/// disabled.
 pub(crate) fn defaults() -> PartialConfig {
     PartialConfig {
         http_port: Some(0),
@@ -25,7 +27,7 @@ pub(crate) fn defaults() -> PartialConfig {
     }
 }
 
-/// Makes the ports of the previous run the defaults, as far as they are still free.
+/// Makes the previous run's ports the defaults. Skips any port that is no longer free.
 pub(crate) fn reuse(data_dir: &Path, defaults: &mut PartialConfig) {
     let settings = [&mut defaults.server_port, &mut defaults.serf_lan_port, &mut defaults.serf_wan_port];
     for (setting, port) in settings.into_iter().zip(remembered(data_dir).unwrap_or_default()) {
@@ -42,7 +44,8 @@ pub(crate) fn remember(data_dir: &Path, ports: Ports) -> Result<(), String> {
         .map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
-/// Returns the LAN gossip port of the agent that runs on `data_dir` with `-ports=auto`, once that agent listens.
+/// Reads an agent's LAN gossip port from its data directory. The agent must run with `-ports=auto`. The port is
+/// available once the agent is listening.
 #[doc(hidden)]
 #[must_use]
 pub fn gossip_port(data_dir: &Path) -> Option<u16> {

@@ -1,4 +1,4 @@
-//! Drives the [`Schedule`] of snapshots: reads the clocks, and writes, verifies and deletes files.
+//! The driver of the snapshot [`Schedule`]: reads the clocks, and writes, verifies and deletes snapshot files.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, BufWriter};
@@ -20,10 +20,11 @@ use tracing::{error, info};
 use crate::blocking::unblock;
 use crate::settings::PartialConfig;
 
-/// The longest time between two polls of the schedule.
+/// The maximum interval between polls of the schedule.
 const POLL: Duration = Duration::from_secs(1);
 
-/// The size of a state in bytes up to which verification decodes it. Decoding builds a second store in the leader's memory.
+/// The size limit for decoding a snapshot during verification, in bytes. A larger state is not decoded, because
+/// decoding builds a second store in the leader's memory.
 const DECODED_BYTES: u64 = 256 << 20;
 
 /// The settings of scheduled snapshots.
@@ -56,10 +57,10 @@ impl Settings {
     }
 }
 
-/// The values for metrics.
+/// The backup statistics that the metrics report.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Statistics {
-    /// The time of day of the newest snapshot on any server.
+    /// The wall-clock time of the newest snapshot across all servers.
     last_good: Option<Duration>,
     pub(crate) is_failing: bool,
     pub(crate) saved: u64,
@@ -67,13 +68,13 @@ pub(crate) struct Statistics {
 }
 
 impl Statistics {
-    /// Returns the age of the newest snapshot on any server.
+    /// Returns the age of the newest snapshot across all servers.
     pub(crate) fn age(&self) -> Option<Duration> {
-        self.last_good.map(|time| time_of_day().saturating_sub(time))
+        self.last_good.map(|time| unix_time().saturating_sub(time))
     }
 }
 
-/// The statistics of a running schedule.
+/// A shared handle to the statistics of a running schedule.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SharedStatistics(Arc<Mutex<Statistics>>);
 
@@ -107,13 +108,13 @@ struct Driver {
     statistics: SharedStatistics,
 }
 
-fn time_of_day() -> Duration {
+fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 impl Driver {
     fn clocks(&self) -> Clocks {
-        Clocks::new(self.agent.clock().now(), time_of_day())
+        Clocks::new(self.agent.clock().now(), unix_time())
     }
 
     async fn run(mut self) {
@@ -154,7 +155,8 @@ impl Driver {
         }
     }
 
-    /// Runs a task on a blocking thread and logs its failure. The report stays up to date even if the disk hangs.
+    /// Runs `task` on a blocking thread and logs any error. The disk may hang, so this function keeps publishing the
+    /// backup report while it waits.
     async fn in_directory<T: Send + 'static>(
         &mut self,
         task: impl FnOnce(&Path) -> Result<T, String> + Send + 'static,
@@ -191,7 +193,8 @@ fn list(directory: &Path) -> Result<Vec<String>, String> {
     Ok(files.filter_map(|entry| entry.file_name().into_string().ok()).collect())
 }
 
-/// Deletes all files that it can, and returns the last error. Another server may have deleted a file in a shared directory.
+/// Tries to delete all the named files, and returns the last error. Missing files are ignored, because another server
+/// may share the directory.
 fn delete(directory: &Path, names: &[String]) -> Result<(), String> {
     let mut result = Ok(());
     for name in names {
@@ -207,13 +210,13 @@ fn delete(directory: &Path, names: &[String]) -> Result<(), String> {
 /// Saves a snapshot, and returns the names of the files in the directory.
 fn store(directory: &Path, names: &Names, save: &Save) -> Result<Vec<String>, String> {
     let unfinished: Vec<String> = list(directory)?.into_iter().filter(|name| names.is_temporary(name)).collect();
-    // Such a file takes space, but does not prevent a new snapshot.
+    // A leftover temporary file wastes space, but does not prevent a new snapshot.
     let _ = delete(directory, &unfinished);
     let temporary = directory.join(&save.temporary);
     let publish = || {
         fs::rename(&temporary, directory.join(&save.name))
             .and_then(|()| File::open(directory)?.sync_all())
-            .map_err(|error| format!("cannot give the snapshot its final name: {error}"))
+            .map_err(|error| format!("cannot rename the temporary snapshot file: {error}"))
     };
     let stored = write(&temporary, &save.image)
         .map_err(|error| format!("cannot write the snapshot: {error}"))
@@ -233,14 +236,18 @@ fn write(path: &Path, image: &Image) -> io::Result<u64> {
     file.sync_all().map(|()| meta.size)
 }
 
-/// Reads a snapshot back and verifies its checksums. Also decodes the state as a restore does, unless its `size` is too large.
+/// Reads a snapshot back and verifies its checksums. Also decodes the state as a restore would, unless `size` exceeds
+/// `DECODED_BYTES`.
 fn verify(path: &Path, size: u64) -> Result<(), String> {
     let limit = lictor_http::Options::default().snapshot_bytes;
     let verified = File::open(path).map(BufReader::new).map_err(archive::Error::Io).and_then(|file| {
         if size <= DECODED_BYTES {
             return archive::verify_state(file, limit);
         }
-        info!("backup: verifying only the checksums, because the state exceeds {} MiB", DECODED_BYTES >> 20);
+        info!(
+            "backup: verifying only the snapshot's checksums, because the state in the snapshot exceeds {} MiB",
+            DECODED_BYTES >> 20
+        );
         archive::verify(file, limit)
     });
     verified.map(drop).map_err(|error| format!("cannot verify the snapshot: {error}"))
@@ -256,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn state_that_cannot_be_restored_fails_verification_despite_its_checksums() {
+    fn unrestorable_state_fails_verification_despite_valid_checksums() {
         let directory = tempfile::tempdir().unwrap();
         let saved = |name: &str, pieces: Vec<Bytes>| {
             let path = directory.path().join(name);

@@ -1,4 +1,5 @@
-//! Runs operations that may block, such as a write to a full pipe or a hanging disk, without blocking the agent.
+//! Runs blocking operations in the background, so that they cannot stall the agent. An example is a write to a full
+//! pipe or a hung disk.
 
 use std::panic::resume_unwind;
 use std::sync::mpsc::channel;
@@ -10,7 +11,7 @@ use tokio::task::spawn_blocking;
 /// The timeout for an operation that may block forever.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs `task` on a new thread and waits for it for at most [`TIMEOUT`]. Returns `false` if the thread could not be
+/// Runs `task` on a new thread and waits up to [`TIMEOUT`] for it to finish. Returns `false` if the thread could not be
 /// spawned.
 pub(crate) fn run_with_timeout(task: impl FnOnce() + Send + 'static) -> bool {
     let (running, ended) = channel::<()>();
@@ -19,7 +20,7 @@ pub(crate) fn run_with_timeout(task: impl FnOnce() + Send + 'static) -> bool {
         drop(running);
     };
     let is_started = thread::Builder::new().name("lictor-end".to_owned()).spawn(task).is_ok();
-    // The sender is dropped at the end of the task.
+    // The task drops the sender when it finishes, which ends the wait.
     let _ = ended.recv_timeout(TIMEOUT);
     is_started
 }
@@ -34,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn run_waits_for_a_task_but_not_for_ever() {
+    fn run_waits_for_a_task_until_the_timeout() {
         let (sender, results) = channel();
         assert!(run_with_timeout(move || sender.send(5).unwrap()));
         assert_eq!(results.try_recv(), Ok(5));

@@ -6,18 +6,19 @@ use crate::plan::Plan;
 use crate::running::Certificates;
 use crate::settings::files::{self, Format};
 
-/// Validates files and directories as the agent does at its start, and returns the warnings. `format` is the value of
-/// `-config-format`.
+/// Validates configuration files and directories as the agent does at startup, and returns the warnings. `format` is
+/// the value of `-config-format`.
 ///
 /// # Errors
-/// A message for the user if a file is unreadable or the configuration is invalid.
+///
+/// Returns a message for the user if a file is unreadable or the configuration is invalid.
 pub fn validate(paths: &[PathBuf], format: &str) -> Result<Vec<String>, String> {
     let files = files::read(paths, Format::parse(format)?)?;
     let mut config = files.config;
     // The data directory may be given on the command line instead.
     config.data_dir.get_or_insert_with(|| ".".to_owned());
     let plan = Plan::of(config.clone()).or_else(|why| {
-        // Files are often validated on another machine than the agent's, such as a build container without a network.
+        // Files are often validated on a different machine, such as a build container without a network.
         config.advertise_addr.get_or_insert_with(|| "127.0.0.1".into());
         let mut plan = Plan::of(config)?;
         plan.warnings.push(format!("an agent with this configuration cannot start on this machine: {why}"));
@@ -38,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_validated_as_at_the_start() {
+    fn files_are_validated_as_at_startup() {
         let validated = |text: &str| {
             let file = tempfile::NamedTempFile::new().unwrap();
             fs::write(file.path(), text).unwrap();

@@ -1,4 +1,4 @@
-//! The origins of an agent's settings, which are read at the start and again on each reload.
+//! The sources of an agent's settings, which are read at startup and again on each reload.
 
 use std::path::PathBuf;
 
@@ -7,38 +7,38 @@ use crate::plan::sources::Sources;
 use crate::settings::PartialConfig;
 use crate::settings::files::{self, Format};
 
-/// The origins of the settings, in order of increasing precedence.
+/// The sources of the settings, in order of increasing precedence.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Inputs {
-    /// Replacements for the built-in defaults.
+    /// Overrides for the built-in defaults.
     pub(crate) defaults: PartialConfig,
     /// Configuration files and directories.
     pub(crate) files: Vec<PathBuf>,
     /// The value of `-config-format`.
     pub(crate) format: String,
-    /// The settings of command-line options.
+    /// The settings from command-line options.
     pub(crate) options: PartialConfig,
     /// HCL fragments.
     pub(crate) hcl: Vec<String>,
 }
 
 impl Inputs {
-    /// Reads the files and builds a plan from all origins. This may block.
+    /// Reads the files and builds a plan from all sources. This may block.
     pub(crate) fn plan(&self) -> Result<Plan, String> {
         let format = Format::parse(&self.format)?;
         let sources = Sources::of(&self.files, format);
         let files = files::read(&self.files, format)?;
-        let fragments = files::read_pieces(&self.hcl)?;
+        let fragments = files::read_hcl_fragments(&self.hcl)?;
         let mut plan = Plan::of(self.merged(files.config, fragments.config))?;
         plan.sources = sources.with_certificates(&plan.tls);
         plan.warnings.extend(files.warnings.into_iter().chain(fragments.warnings));
         Ok(plan)
     }
 
-    /// Returns whether `log_json` is set in the readable parts of the configuration.
-    pub(crate) fn asks_for_json(&self) -> bool {
+    /// Returns whether `log_json` is set. Ignores any part of the configuration that cannot be read.
+    pub(crate) fn wants_json_log(&self) -> bool {
         let files = files::read(&self.files, Format::parse(&self.format).unwrap_or_default()).unwrap_or_default();
-        let fragments = files::read_pieces(&self.hcl).unwrap_or_default();
+        let fragments = files::read_hcl_fragments(&self.hcl).unwrap_or_default();
         self.merged(files.config, fragments.config).log_json == Some(true)
     }
 

@@ -1,5 +1,5 @@
-//! A started agent with its watches and its configuration, which a reload replaces. The daemon and the embedded agent share
-//! this code. The rows marked `on reload` in `settings/mod.rs` are applied here.
+//! A running agent with its watches and its reloadable configuration. The daemon and the embedded agent share this
+//! code. On a reload, this module applies the settings that are marked `on reload` in `settings/mod.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,15 +22,15 @@ use crate::watch::WatchSet;
 /// The interval at which `auto_reload_config` checks the files.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A reason to look at the configuration again.
+/// An event that may cause a configuration reload.
 pub(crate) enum ReloadTrigger {
     /// A client has called `/v1/agent/reload`.
     Request(ReloadRequest),
-    /// It is time to check the files for changes.
+    /// The `auto_reload_config` timer has fired, so the files must be checked for changes.
     Poll,
 }
 
-/// A started agent with its configuration.
+/// A running agent with its configuration.
 pub(crate) struct Instance {
     inputs: Arc<Inputs>,
     /// The plan with which the agent started.
@@ -44,7 +44,7 @@ pub(crate) struct Instance {
 
 impl Instance {
     pub(crate) fn new(inputs: Inputs, plan: Arc<Plan>, running: Running, process: Option<Process>) -> Self {
-        // Unlike checks, watch handlers inherit the raised limit of open files.
+        // Unlike checks, watch handlers inherit the raised open file limit.
         let guard = process.as_ref().map(|process| process.guard.clone().with_file_limit(None));
         let watches = WatchSet::new(in_process_client(running.connector.clone()), guard);
         let changes = ChangeDetector::new(plan.sources.clone());
@@ -58,7 +58,7 @@ impl Instance {
         self.watches.set(self.plan.given.0.watches.as_deref().unwrap_or_default(), false);
     }
 
-    /// Waits for the next trigger of a reload. This method is cancel safe.
+    /// Waits for the next reload trigger. This method is cancel safe.
     pub(crate) async fn next_trigger(&mut self) -> ReloadTrigger {
         tokio::select! {
             Some(request) = self.running.reloads.recv() => ReloadTrigger::Request(request),
@@ -67,7 +67,7 @@ impl Instance {
         }
     }
 
-    /// Reloads as the trigger demands, and sends the result to the client if there is one.
+    /// Handles a reload trigger. If a client requested the reload, sends the result to that client.
     pub(crate) async fn handle_trigger(&mut self, trigger: ReloadTrigger) {
         match trigger {
             // The client may have disconnected.
@@ -76,7 +76,8 @@ impl Instance {
         }
     }
 
-    /// Reads the configuration files again and applies them. Returns the changed settings that need a restart.
+    /// Reads the configuration files again and applies them. Returns the settings that have changed but take effect
+    /// only after a restart.
     pub(crate) async fn reload(&mut self) -> Result<Vec<String>, String> {
         self.notify(State::Reloading);
         let reloaded = self.try_reload().await;
@@ -90,7 +91,7 @@ impl Instance {
     /// Reports the state to systemd, unless the agent is embedded.
     fn notify(&self, state: State) {
         if self.process.is_some() {
-            notify::tell(state);
+            notify::report(state);
         }
     }
 
@@ -99,7 +100,7 @@ impl Instance {
         let sources = self.changes.sources().clone();
         if self.changes.poll(unblock(move || sources.current()).await) {
             info!("agent: reloading because a configuration file or certificate changed");
-            // An error is logged.
+            // `reload` logs its own errors.
             let _ = self.reload().await;
         }
     }
@@ -120,7 +121,7 @@ impl Instance {
         }
         let default_token = || self.running.handle().view().config().acl.token.clone();
         let token_before = default_token();
-        // The tokens come first, as new services may need them.
+        // Update the tokens first, because new services may need them.
         if self.call(Request::Reconfigure(Box::new(Reloadable::of(&plan.core)))).await? == Response::Done(false) {
             warn!(
                 "agent: ignoring the new ACL token in the configuration, because the token saved in the data directory \
@@ -154,7 +155,7 @@ impl Instance {
     /// Applies the DNS settings and the connection limits.
     fn apply_to_listeners(&self, plan: &Plan) {
         let (started, mut options) = (&self.plan.dns.options.names, plan.dns.options.clone());
-        // These settings need a restart.
+        // Changes to these settings need a restart, so keep their startup values.
         options.names.domain.clone_from(&started.domain);
         options.names.alt_domain.clone_from(&started.alt_domain);
         options.names.datacenter.clone_from(&started.datacenter);

@@ -10,20 +10,21 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 use tracing::warn;
 
-/// The timeout for a notification. Systemd may be busy during boot, and the agent handles no signals while it waits.
+/// The timeout for sending a notification. Systemd may be busy during boot, and the agent cannot handle signals while
+/// it waits for systemd.
 const TIMEOUT: Duration = Duration::from_millis(200);
 
-/// State of the agent.
+/// An agent state that is reported to systemd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
-    /// The agent serves requests, after its start or a reload.
+    /// The agent is serving requests, after startup or a reload.
     Ready,
     Reloading,
     Stopping,
 }
 
 /// Sends the state to systemd if `NOTIFY_SOCKET` is set.
-pub(crate) fn tell(state: State) {
+pub(crate) fn report(state: State) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else { return };
     if let Err(error) = send(&socket, state) {
         warn!("agent: cannot report the state {state:?} to systemd: {error}");
@@ -67,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn socket_that_nobody_reads_does_not_block() {
+    fn unread_socket_does_not_block() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("notify");
         let _socket = UnixDatagram::bind(&path).unwrap();

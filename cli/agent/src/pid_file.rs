@@ -1,4 +1,4 @@
-//! PID file, which exists as long as the agent runs.
+//! Writes the PID file at startup and removes it at exit.
 
 use std::fs;
 use std::path::Path;
@@ -8,10 +8,10 @@ use tracing::warn;
 
 use crate::blocking;
 
-/// The maximum size of the file.
-const LONGEST: u64 = 64;
+/// The maximum size of the PID file in bytes.
+const MAX_BYTES: u64 = 64;
 
-/// Writes the file.
+/// Writes the ID of this process to `path`.
 pub(crate) fn write(path: &Path) -> Result<(), String> {
     fs::write(path, content()).map_err(|error| format!("cannot write the PID file {}: {error}", path.display()))
 }
@@ -20,7 +20,7 @@ pub(crate) fn write(path: &Path) -> Result<(), String> {
 pub(crate) fn remove(path: &Path) {
     let path = path.to_owned();
     blocking::run_with_timeout(move || {
-        if read_file(&path, LONGEST).is_ok_and(|text| text == content().as_bytes())
+        if read_file(&path, MAX_BYTES).is_ok_and(|text| text == content().as_bytes())
             && let Err(error) = fs::remove_file(&path)
         {
             warn!("agent: cannot remove the PID file {}: {error}", path.display());
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn remove_spares_the_file_of_another_process() {
+    fn remove_keeps_the_file_of_another_process() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("pid");
         write(&path).unwrap();

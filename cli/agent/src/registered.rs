@@ -1,10 +1,10 @@
-//! The condition that tests wait for before they use an agent.
+//! The readiness check that `-ready-file` and embedded agents wait for.
 
 use lictor_core::api::{Call, Response, status};
 use lictor_runtime::Handle;
 
-/// Returns whether the agent knows a leader and the catalog lists its node. The agent can then serve writes, including
-/// sessions on its own node.
+/// Returns whether the agent knows a leader and the catalog lists the agent's node. If so, the agent can serve writes,
+/// and clients can create sessions on its node.
 pub(crate) async fn is_registered(agent: &Handle) -> bool {
     let leader = agent.call(Call::new(status::Request::Leader)).await;
     let view = agent.view();

@@ -1,4 +1,4 @@
-//! The version of this build, and the name under which it runs.
+//! The version of this build, and the name under which the program was started.
 
 use std::path::Path;
 
@@ -13,14 +13,14 @@ pub const REVISION: &str = match option_env!("LICTOR_REVISION") {
     None => "",
 };
 
-/// Returns the version of Consul that this build is compatible with, which the HTTP API also reports.
+/// Returns the Consul version that this build is compatible with. The HTTP API reports the same version.
 #[must_use]
 pub fn consul_version() -> &'static str {
     COMPATIBLE_BUILD.split_once(':').map_or(COMPATIBLE_BUILD, |(version, _)| version)
 }
 
-/// Returns whether this program was started under the name `consul`. It then prints the version and startup lines that
-/// deployment tools and test libraries expect from Consul.
+/// Returns whether this program was started under the name `consul`. If so, the program prints its version and startup
+/// lines in Consul's format, because deployment tools and test libraries expect that format.
 #[must_use]
 pub fn is_named_consul() -> bool {
     std::env::args_os().next().is_some_and(|name| Path::new(&name).file_name().is_some_and(|name| name == "consul"))

@@ -1,4 +1,4 @@
-//! Embedded agents, used as an outside crate would use them.
+//! Tests of embedded agents, through the public API that other crates use.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -37,7 +37,7 @@ fn get(address: SocketAddr, path: &str) -> String {
 }
 
 fn server(directory: &Path, expect: usize) -> Builder {
-    // A slow test machine must not cause elections.
+    // Use long timeouts, so that a slow test machine does not trigger elections.
     let settings = format!("server = true bootstrap_expect = {expect} performance {{ raft_multiplier = 3 }}");
     Agent::builder().data_dir(directory).hcl(settings)
 }
@@ -152,7 +152,7 @@ fn development_mode_rejects_a_join_and_a_data_dir_setting() {
 }
 
 #[tokio::test]
-async fn servers_that_all_restart_keep_their_ports_and_their_data() {
+async fn servers_keep_ports_and_data_across_a_full_restart() {
     let directory = tempfile::tempdir().unwrap();
     let server =
         |name: &str| Agent::builder().data_dir(directory.path().join(name)).hcl("server = true bootstrap_expect = 3");

@@ -1,4 +1,5 @@
-//! An embedded agent leaves the state of its process alone. This is the only test in its process, because it counts descriptors.
+//! Tests that an embedded agent does not change process-wide state. This test needs its own process, because it counts
+//! open file descriptors.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -6,7 +7,8 @@ use std::time::{Duration, Instant};
 use lictor_agent::Agent;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Returns the standard signals that have a handler. The C library handles some real-time signals once there are threads.
+/// Returns a bit mask of the standard signals that have a handler. Real-time signals are excluded, because the C
+/// library installs handlers for some of them in a multi-threaded process.
 fn handled_signals() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let bits = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
@@ -29,10 +31,11 @@ fn embedded_agent_changes_no_global_state_and_leaks_no_descriptors() {
     assert!(!tracing::dispatcher::has_been_set());
     drop(agent);
 
-    // The first tokio runtime of a process has opened a pipe for signals, which stays open.
+    // Measure the baseline only after the first agent has run, because the first tokio runtime in a process opens a
+    // signal pipe and never closes it.
     let descriptors = open_descriptors();
     drop(Agent::dev().unwrap());
-    // The DNS server's threads close their descriptors just after the agent is gone.
+    // Poll, because the DNS server's threads close their descriptors shortly after the agent is dropped.
     let deadline = Instant::now() + Duration::from_secs(30);
     while open_descriptors() > descriptors {
         assert!(Instant::now() < deadline, "{} descriptors are open instead of {descriptors}", open_descriptors());

@@ -12,10 +12,10 @@ use crate::format::Format;
 use crate::hint;
 use crate::line::printable_json;
 
-/// Length of an ID.
+/// The length of a complete ID, which is a UUID.
 pub(super) const ID_CHARS: usize = 36;
 
-/// Options of all commands.
+/// Options shared by all `acl` commands.
 #[derive(Debug, clap::Args)]
 pub(super) struct Common {
     #[command(flatten)]
@@ -27,7 +27,7 @@ pub(super) struct Common {
     meta: bool,
 }
 
-/// Options of a command about one policy or role.
+/// Options that select one policy or role.
 #[derive(Debug, clap::Args)]
 pub(super) struct One {
     #[command(flatten)]
@@ -41,11 +41,11 @@ pub(super) struct One {
 }
 
 impl One {
-    /// Connects, and finds the ID of the record.
+    /// Creates the API client and resolves `-id` or `-name` to the record's complete ID.
     pub(super) fn find(self, kind: Kind) -> Result<(Api, String), CommandError> {
         let api = Api::new(self.common, kind)?;
         let id = match (self.id, self.name) {
-            (Some(id), _) => api.whole_id(kind, &id)?,
+            (Some(id), _) => api.resolve_id(kind, &id)?,
             (None, Some(name)) => {
                 api.id_where(kind, &name, |record| print::text(record.name.as_ref()).eq_ignore_ascii_case(&name))?
             }
@@ -54,7 +54,8 @@ impl One {
         Ok((api, id))
     }
 
-    /// Replaces the record by what `change` makes of it, or with `no_merge` of its name alone.
+    /// Fetches the record, applies `change` and stores the result. If `no_merge` is set, all fields except the name are
+    /// cleared before `change` is applied.
     pub(super) fn update(
         self,
         kind: Kind,
@@ -86,7 +87,7 @@ impl Api {
         Ok(Self { client, kind, is_json: common.format.is_json(), has_meta: common.meta })
     }
 
-    /// Runs a request. `failure` starts the message of its error.
+    /// Sends a request and waits for the result. `failure` is the prefix of the error message.
     pub(super) fn call<'a, T, F>(&'a self, failure: &str, request: impl FnOnce(Acl<'a>) -> F) -> Result<T, CommandError>
     where
         F: IntoFuture<Output = api_client::Result<T>>,
@@ -99,12 +100,12 @@ impl Api {
 
     pub(super) fn create(&self, record: &Record) -> Outcome {
         let failure = format!("Failed to create new {}", self.kind.name());
-        self.call(&failure, |acl| acl.create(self.kind, record)).map(|record| self.shown(&record))
+        self.call(&failure, |acl| acl.create(self.kind, record)).map(|record| self.format_record(&record))
     }
 
     pub(super) fn update(&self, id: &str, record: &Record) -> Outcome {
         let failure = format!("Failed to update {} {id}", self.kind.name());
-        self.call(&failure, |acl| acl.update(self.kind, id, record)).map(|record| self.shown(&record))
+        self.call(&failure, |acl| acl.update(self.kind, id, record)).map(|record| self.format_record(&record))
     }
 
     pub(super) fn fetch(&self, id: &str) -> Result<Record, CommandError> {
@@ -112,7 +113,7 @@ impl Api {
     }
 
     pub(super) fn read(&self, id: &str) -> Outcome {
-        self.fetch(id).map(|record| self.shown(&record))
+        self.fetch(id).map(|record| self.format_record(&record))
     }
 
     pub(super) fn list(&self) -> Outcome {
@@ -128,7 +129,8 @@ impl Api {
 
     pub(super) fn delete(&self, id: &str) -> Outcome {
         let name = self.kind.name();
-        // The agent reports a missing record as "ACL not found", but accepts its deletion.
+        // Check first whether the record exists. Reading a missing record fails with "ACL not found", but deleting it
+        // succeeds.
         let is_missing = self.fetch(id).is_err_and(|CommandError(why)| why.contains("not found"));
         self.call(&format!("Error deleting {name} {id:?}"), |acl| acl.delete(self.kind, id))?;
         if is_missing {
@@ -137,18 +139,18 @@ impl Api {
         Ok(format!("{:?} {id:?} deleted successfully", self.kind))
     }
 
-    /// Returns a legacy token's rules in the syntax of policies.
+    /// Returns a legacy token's rules, translated to policy syntax.
     pub(super) fn rules_of(&self, token: &str, is_secret: bool) -> Outcome {
         let failure = "Error retrieving the token's rules";
         let accessor = match is_secret {
             true => id_of(&self.call(failure, |acl| acl.get(Kind::Token, "self").param("token", token))?),
-            false => self.whole_id(Kind::Token, token)?,
+            false => self.resolve_id(Kind::Token, token)?,
         };
         self.call(failure, |acl| acl.translated_rules(&accessor))
     }
 
-    /// Returns the only ID that starts with `beginning`.
-    pub(super) fn whole_id(&self, kind: Kind, beginning: &str) -> Outcome {
+    /// Resolves an ID prefix or a built-in record's name to a complete ID. Fails unless exactly one record matches.
+    pub(super) fn resolve_id(&self, kind: Kind, beginning: &str) -> Outcome {
         match (kind, beginning) {
             (_, "") => Err(CommandError(format!("The {} ID must not be empty", kind.name()))),
             (Kind::Token, "anonymous") => Ok(lictor_core::api::acl::ANONYMOUS_ACCESSOR.to_string()),
@@ -166,18 +168,20 @@ impl Api {
         self.call(&format!("Failed to retrieve the {} list", kind.name()), |acl| acl.list(kind))
     }
 
-    /// Formats a record as `-format` asks.
-    pub(super) fn shown(&self, record: &Record) -> String {
+    /// Formats a record in the format selected by `-format`.
+    pub(super) fn format_record(&self, record: &Record) -> String {
         if self.is_json { indented(record.as_received()) } else { print::record(self.kind, record, self.has_meta) }
     }
 
-    /// Formats a value as `-format` asks. `pretty` also receives whether `-meta` was given.
+    /// Formats a value in the format selected by `-format`. The second argument of `pretty` is `true` if `-meta` was
+    /// given.
     pub(super) fn render<T: Serialize + ?Sized>(&self, value: &T, pretty: impl FnOnce(&T, bool) -> String) -> String {
         if self.is_json { indented(&value) } else { pretty(value, self.has_meta) }
     }
 }
 
-/// Returns the only ID among the matches for `sought`. `name` is the kind of record.
+/// Returns the single ID in `matches`. Fails if there are no matches or several. The error message includes `name` (the
+/// kind of record) and `sought` (the search term).
 pub(super) fn only_id(name: &str, sought: &str, mut matches: impl Iterator<Item = String>) -> Outcome {
     match (matches.next(), matches.next()) {
         (Some(id), None) => Ok(id),

@@ -1,4 +1,4 @@
-//! `lictor acl auth-method`.
+//! The `lictor acl auth-method` subcommands, which create, read, update, delete and list auth methods.
 
 use api_client::endpoints::acl::AuthMethod;
 use clap::builder::NonEmptyStringValueParser;
@@ -21,7 +21,7 @@ pub(super) enum Commands {
         #[command(flatten)]
         content: Content,
     },
-    /// Deletes an auth method, its binding rules and all tokens of its logins
+    /// Deletes an auth method, its binding rules and all tokens that it has issued
     Delete(Named),
     /// Lists all auth methods
     List(Common),
@@ -39,7 +39,7 @@ pub(super) enum Commands {
     },
 }
 
-/// Options of a command about one auth method.
+/// Options that select one auth method.
 #[derive(Debug, clap::Args)]
 pub(super) struct Named {
     #[command(flatten)]
@@ -81,7 +81,7 @@ pub(super) struct Content {
 const KUBERNETES: &str = "Type kubernetes";
 
 impl Content {
-    /// Applies the options to `method`, and stores the result. `failure` starts the message of an error.
+    /// Applies the options to `method` and stores the result. `failure` is the prefix of the error message.
     fn store(self, api: &Api, mut method: AuthMethod, failure: &str) -> Outcome {
         method.description = self.description.unwrap_or(method.description);
         method.display_name = self.display_name.unwrap_or(method.display_name);
@@ -112,7 +112,7 @@ fn find(api: &Api, name: &str) -> Result<Option<AuthMethod>, CommandError> {
     api.call(&format!("Error reading auth method {name:?}"), |acl| acl.auth_method(name))
 }
 
-/// Reads an auth method that must exist.
+/// Reads an auth method, and returns an error if it does not exist.
 pub(super) fn existing(api: &Api, name: &str) -> Result<AuthMethod, CommandError> {
     find(api, name)?.ok_or_else(|| {
         CommandError(format!("Auth method not found with name {name:?}: see `lictor acl auth-method list`"))

@@ -1,4 +1,4 @@
-//! `lictor acl binding-rule`.
+//! The `lictor acl binding-rule` subcommands, which create, read, update, delete and list binding rules.
 
 use api_client::endpoints::acl::BindingRule;
 use clap::builder::NonEmptyStringValueParser;
@@ -8,7 +8,7 @@ use super::{Outcome, auth_method, key_and_value, print};
 use crate::error::CommandError;
 use crate::hint;
 
-/// The type of a rule for which `-bind-type` is not given.
+/// The default value of `-bind-type`.
 const DEFAULT_TYPE: &str = "service";
 
 #[derive(Debug, clap::Subcommand)]
@@ -17,13 +17,13 @@ pub(super) enum Commands {
     Create {
         #[command(flatten)]
         common: Common,
-        /// Name of the auth method to whose logins the rule applies.
+        /// Name of the auth method. The rule applies to logins with this method.
         #[arg(long, value_name = "name")]
         method: String,
         #[command(flatten)]
         content: Content,
     },
-    /// Deletes a binding rule. The tokens of earlier logins keep their permissions
+    /// Deletes a binding rule. Tokens from earlier logins keep their permissions
     Delete(Existing),
     /// Lists binding rules
     List {
@@ -47,7 +47,7 @@ pub(super) enum Commands {
     },
 }
 
-/// Options of a command about one binding rule.
+/// Options that select one binding rule.
 #[derive(Debug, clap::Args)]
 pub(super) struct Existing {
     #[command(flatten)]
@@ -58,7 +58,7 @@ pub(super) struct Existing {
 }
 
 impl Existing {
-    /// Connects, and returns the complete ID.
+    /// Creates the API client and expands `-id` to the rule's complete ID.
     fn find(self) -> Result<(Api, String), CommandError> {
         let api = Api::new(self.common, Kind::Token)?;
         if self.id.len() == ID_CHARS {
@@ -84,13 +84,13 @@ pub(super) struct Content {
     /// Human-readable description.
     #[arg(long, value_name = "text")]
     description: Option<String>,
-    /// Filter expression that the claims of a login must match. [default: every login matches]
+    /// Filter expression that a login's claims must match. [default: every login matches]
     #[arg(long, value_name = "expression")]
     selector: Option<String>,
 }
 
 impl Content {
-    /// Applies the options to `rule`, and stores the result. `failure` starts the message of an error.
+    /// Applies the options to `rule` and stores the result. `failure` is the prefix of the error message.
     fn store(self, api: &Api, mut rule: BindingRule, failure: &str) -> Outcome {
         let changes_type = self.bind_type.as_ref().is_some_and(|bind_type| *bind_type != rule.bind_type);
         if changes_type || !self.bind_vars.is_empty() {

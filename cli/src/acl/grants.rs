@@ -1,11 +1,11 @@
-//! Options that give policies and identities to a token or a role.
+//! Options that attach policies and identities to a token or a role.
 
 use api_client::endpoints::acl::{Link, NodeIdentity, Record, ServiceIdentity};
 
 use super::api::{Api, Kind};
 use crate::error::CommandError;
 
-/// What tokens and roles have alike.
+/// Options shared by tokens and roles.
 #[derive(Debug, clap::Args)]
 pub(super) struct Grants {
     /// Human-readable description.
@@ -26,7 +26,7 @@ pub(super) struct Grants {
 }
 
 impl Grants {
-    /// Returns whether it gives no rules.
+    /// Returns whether no policy or identity was specified.
     pub(super) fn is_empty(&self) -> bool {
         self.policy_id.is_empty()
             && self.policy_name.is_empty()
@@ -34,7 +34,8 @@ impl Grants {
             && self.node_identity.is_empty()
     }
 
-    /// Adds the grants to those of a record. The agent drops duplicates.
+    /// Adds the policies and identities to `record`, and sets its description if one was given. The agent drops
+    /// duplicates.
     pub(super) fn add_to(self, api: &Api, record: &mut Record) -> Result<(), CommandError> {
         record.description = self.description.or(record.description.take());
         record.policies.extend(links(api, Kind::Policy, &self.policy_id, &self.policy_name)?);
@@ -54,8 +55,8 @@ fn node_identity(given: &str) -> Result<NodeIdentity, &'static str> {
     Ok(NodeIdentity::new(name, datacenter))
 }
 
-/// Returns links to policies or roles.
+/// Builds links to the policies or roles with the given IDs and names. ID prefixes are expanded.
 pub(super) fn links(api: &Api, kind: Kind, ids: &[String], names: &[String]) -> Result<Vec<Link>, CommandError> {
-    let by_id = ids.iter().map(|id| api.whole_id(kind, id).map(Link::id));
+    let by_id = ids.iter().map(|id| api.resolve_id(kind, id).map(Link::id));
     by_id.chain(names.iter().map(|name| Ok(Link::named(name)))).collect()
 }

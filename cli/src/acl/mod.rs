@@ -1,4 +1,4 @@
-//! `lictor acl`: tokens, policies, roles, auth methods and binding rules.
+//! The `lictor acl` command, which manages tokens, policies, roles, auth methods and binding rules.
 
 mod api;
 mod auth_method;
@@ -95,11 +95,12 @@ enum Commands {
     },
 }
 
-/// What a command prints, or its error.
+/// The text that a command prints, or the command's error.
 type Outcome = Result<String, CommandError>;
 
 pub(crate) fn run(args: Args) -> ExitCode {
-    // Rules, descriptions and the errors that quote them are written by other users.
+    // Escape control characters, because the rules and descriptions were written by other users. Error messages may
+    // quote them too.
     let done = execute(args.command).map(|text| say!("{}", printable(text.trim_end())));
     error::status(done.map_err(|CommandError(why)| CommandError(printable(&why))))
 }
@@ -115,9 +116,10 @@ fn execute(command: Option<Commands>) -> Outcome {
         Commands::Role { command } => role::run(command.ok_or_else(|| missing(&["acl", "role"]))?),
         Commands::Token { command } => token::run(command.ok_or_else(|| missing(&["acl", "token"]))?),
         Commands::Bootstrap { common, file } => {
-            let secret = file.map(|file| secret_in(if file == "-" { file } else { format!("@{file}") })).transpose()?;
+            let secret =
+                file.map(|file| token_argument(if file == "-" { file } else { format!("@{file}") })).transpose()?;
             let (api, secret) = (Api::new(common, Kind::Token)?, secret.unwrap_or_default());
-            Ok(api.shown(&api.call("Failed ACL bootstrapping", |acl| acl.bootstrap(&secret))?))
+            Ok(api.format_record(&api.call("Failed ACL bootstrapping", |acl| acl.bootstrap(&secret))?))
         }
         Commands::SetAgentToken { common, which, secret } => {
             let name = match &*which {
@@ -131,12 +133,12 @@ fn execute(command: Option<Commands>) -> Outcome {
                     ));
                 }
             };
-            let (secret, failure) = (secret_in(secret)?, format!("Failed to set ACL token {which:?}"));
+            let (secret, failure) = (token_argument(secret)?, format!("Failed to set ACL token {which:?}"));
             Api::new(common, Kind::Token)?.call(&failure, |acl| acl.set_agent_token(name, &secret))?;
             Ok(format!("ACL token {which:?} set successfully"))
         }
         Commands::TranslateRules { common, token_accessor, token_secret, rules } if token_accessor || token_secret => {
-            Api::new(common, Kind::Token)?.rules_of(&secret_in(rules)?, token_secret)
+            Api::new(common, Kind::Token)?.rules_of(&token_argument(rules)?, token_secret)
         }
         Commands::TranslateRules { rules, .. } => translated(&argument(rules)?),
     }
@@ -153,17 +155,19 @@ fn translated(rules: &str) -> Outcome {
     translated.map_err(|why| CommandError(format!("Error translating rules: {why}")))
 }
 
-/// Returns the text that an argument stands for: itself, a file behind `@`, or standard input for `-`.
+/// Resolves an argument to text: `@FILE` reads a file, `-` reads standard input, and any other value is the text
+/// itself.
 fn argument(given: String) -> Outcome {
     text_file::decode(&bytes_of(given)?).map_err(CommandError::error)
 }
 
-/// Returns the token that an argument stands for, in the same way.
-fn secret_in(given: String) -> Outcome {
+/// Resolves an argument to a token: `@FILE` reads a file, `-` reads standard input, and any other value is the token
+/// itself.
+fn token_argument(given: String) -> Outcome {
     text_file::token(&bytes_of(given)?).map_err(CommandError::error)
 }
 
 fn bytes_of(given: String) -> Result<Vec<u8>, CommandError> {
-    // A file may be in UTF-16.
+    // A UTF-16 file needs twice as many bytes, plus a byte order mark.
     kv::put::value(given.into(), 2 * MAX_RULES_BYTES as u64 + 2)
 }

@@ -1,4 +1,4 @@
-//! `lictor acl policy`.
+//! The `lictor acl policy` subcommands, which create, read, update, delete and list policies.
 
 use api_client::endpoints::acl::Record;
 
@@ -42,7 +42,7 @@ pub(super) enum Commands {
     },
 }
 
-/// What a policy has besides its name.
+/// The fields of a policy other than its name.
 #[derive(Debug, clap::Args)]
 pub(super) struct Content {
     /// Human-readable description.
@@ -57,7 +57,7 @@ pub(super) struct Content {
 }
 
 impl Content {
-    fn over(self, mut policy: Record) -> Result<Record, CommandError> {
+    fn apply_to(self, mut policy: Record) -> Result<Record, CommandError> {
         policy.description = self.description.or(policy.description);
         policy.rules = self.rules.map(argument).transpose()?.or(policy.rules);
         if !self.valid_datacenter.is_empty() {
@@ -72,13 +72,13 @@ pub(super) fn run(command: Commands) -> Outcome {
         Commands::Create { common, name, content, from_token, token_secret } => {
             let api = Api::new(common, Kind::Policy)?;
             let rules = from_token.map(|token| api.rules_of(argument(token)?.trim(), token_secret)).transpose()?;
-            api.create(&content.over(Record::policy(&name, &rules.unwrap_or_default()))?)
+            api.create(&content.apply_to(Record::policy(&name, &rules.unwrap_or_default()))?)
         }
         Commands::Delete(one) => one.find(Kind::Policy).and_then(|(api, id)| api.delete(&id)),
         Commands::List(common) => Api::new(common, Kind::Policy)?.list(),
         Commands::Read(one) => one.find(Kind::Policy).and_then(|(api, id)| api.read(&id)),
         Commands::Update { one, content, no_merge } => {
-            one.update(Kind::Policy, no_merge, |_, policy| content.over(policy))
+            one.update(Kind::Policy, no_merge, |_, policy| content.apply_to(policy))
         }
     }
 }

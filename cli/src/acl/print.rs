@@ -1,16 +1,16 @@
-//! ACL records as text, with Consul's labels: scripts look for them.
+//! Formats ACL records as text for the `acl` commands. The labels match Consul's, because scripts search for them.
 
 use api_client::endpoints::acl::{AuthMethod, BindingRule, Link, Record};
 
 use super::api::Kind;
 use crate::line::one_line;
 
-/// Returns the text of one record.
+/// Formats a token, policy or role as text.
 pub(super) fn record(kind: Kind, record: &Record, has_meta: bool) -> String {
     lines(kind, record, has_meta).join("\n")
 }
 
-/// Returns the text of a list of records.
+/// Formats a list of tokens, policies or roles as text.
 pub(super) fn list(kind: Kind, records: &[Record], has_meta: bool) -> String {
     let entry = |record| {
         let mut lines = lines(kind, record, has_meta);
@@ -71,14 +71,14 @@ fn lines(kind: Kind, record: &Record, has_meta: bool) -> Vec<String> {
     lines
 }
 
-/// Returns the text of an auth method.
+/// Formats an auth method as text.
 pub(super) fn auth_method(method: &AuthMethod, has_meta: bool) -> String {
     let fields = [("Name", Some(method.name.clone()))].into_iter().chain(method_fields(method, has_meta));
     let config = serde_json::Value::Object(method.config.clone());
     format!("{}\nConfig:\n{config:#}", aligned(fields, 15).join("\n"))
 }
 
-/// Returns the text of a list of auth methods.
+/// Formats a list of auth methods as text.
 pub(super) fn auth_methods(methods: &[AuthMethod], has_meta: bool) -> String {
     let entry = |method: &AuthMethod| list_entry(&method.name, &aligned(method_fields(method, has_meta), 14));
     methods.iter().map(entry).collect()
@@ -97,12 +97,12 @@ fn method_fields(method: &AuthMethod, has_meta: bool) -> [Field; 7] {
     ]
 }
 
-/// Returns the text of a binding rule.
+/// Formats a binding rule as text.
 pub(super) fn binding_rule(rule: &BindingRule, has_meta: bool) -> String {
     aligned([("ID", Some(rule.id.clone()))].into_iter().chain(rule_fields(rule, has_meta)), 14).join("\n")
 }
 
-/// Returns the text of a list of binding rules.
+/// Formats a list of binding rules as text.
 pub(super) fn binding_rules(rules: &[BindingRule], has_meta: bool) -> String {
     rules.iter().map(|rule| list_entry(&rule.id, &aligned(rule_fields(rule, has_meta), 14))).collect()
 }
@@ -124,7 +124,7 @@ fn rule_fields(rule: &BindingRule, has_meta: bool) -> [Field; 8] {
 /// A label and its value. A field without a value is not printed.
 type Field = (&'static str, Option<String>);
 
-/// Returns one line for each field that has a value. The values begin at column `width` if their labels fit.
+/// Returns one line for each field that has a value. Each value starts at column `width`, unless its label is too long.
 fn aligned(fields: impl IntoIterator<Item = Field>, width: usize) -> Vec<String> {
     let line = |(label, value): Field| Some(format!("{:width$}{}", format!("{label}: "), one_line(&value?)));
     fields.into_iter().filter_map(line).collect()
@@ -134,7 +134,7 @@ fn list_entry(title: &str, lines: &[String]) -> String {
     format!("{}:\n   {}\n", one_line(title), lines.join("\n   "))
 }
 
-/// Returns a field on one line, or an empty string if it is absent.
+/// Returns a field's value as a single line, or an empty string if the field is absent.
 pub(super) fn text(field: Option<&String>) -> String {
     field.map(|field| one_line(field).into_owned()).unwrap_or_default()
 }
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_have_consuls_labels() {
+    fn records_use_consul_labels() {
         let token =
             json!({ "AccessorID": "a", "SecretID": "s", "Hash": "h", "Policies": [{ "ID": "1", "Name": "p" }] });
         assert_eq!(

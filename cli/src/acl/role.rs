@@ -1,4 +1,4 @@
-//! `lictor acl role`.
+//! The `lictor acl role` subcommands, which create, read, update, delete and list roles.
 
 use api_client::endpoints::acl::Record;
 

@@ -1,4 +1,4 @@
-//! `lictor acl token`.
+//! The `lictor acl token` subcommands, which create, clone, read, update, delete and list tokens.
 
 use api_client::endpoints::acl::Record;
 
@@ -72,7 +72,7 @@ pub(super) enum Commands {
     },
 }
 
-/// Options of a command about one token.
+/// Options that select one token.
 #[derive(Debug, clap::Args)]
 pub(super) struct Existing {
     #[command(flatten)]
@@ -83,15 +83,15 @@ pub(super) struct Existing {
 }
 
 impl Existing {
-    /// Connects, and finds the accessor.
+    /// Creates the API client and expands `-id` to the token's complete accessor ID.
     fn find(self) -> Result<(Api, String), CommandError> {
         let id = self.id.ok_or_else(|| CommandError("Must specify the -id parameter".to_owned()))?;
         let api = Api::new(self.common, Kind::Token)?;
-        api.whole_id(Kind::Token, &id).map(|id| (api, id))
+        api.resolve_id(Kind::Token, &id).map(|id| (api, id))
     }
 }
 
-/// What a token may do.
+/// Options that define a token's permissions.
 #[derive(Debug, clap::Args)]
 pub(super) struct Rights {
     #[command(flatten)]
@@ -109,7 +109,7 @@ impl Rights {
         self.grants.is_empty() && self.role_id.is_empty() && self.role_name.is_empty()
     }
 
-    fn over(self, api: &Api, mut token: Record) -> Result<Record, CommandError> {
+    fn apply_to(self, api: &Api, mut token: Record) -> Result<Record, CommandError> {
         token.roles.extend(links(api, Kind::Role, &self.role_id, &self.role_name)?);
         self.grants.add_to(api, &mut token).map(|()| token)
     }
@@ -119,7 +119,7 @@ pub(super) fn run(command: Commands) -> Outcome {
     match command {
         Commands::Clone { token, description } => {
             let (api, id) = token.find()?;
-            Ok(api.shown(&api.call("Error cloning token", |acl| acl.clone_token(&id, description.as_deref()))?))
+            Ok(api.format_record(&api.call("Error cloning token", |acl| acl.clone_token(&id, description.as_deref()))?))
         }
         Commands::Create { rights, .. } if rights.is_empty() => Err(CommandError(
             "Must specify at least one of -policy-name, -policy-id, -role-name, -role-id, -service-identity or \
@@ -133,7 +133,7 @@ pub(super) fn run(command: Commands) -> Outcome {
             if let Some(ttl) = &expires_ttl {
                 token.set_expiration_ttl(ttl);
             }
-            api.create(&rights.over(&api, token)?)
+            api.create(&rights.apply_to(&api, token)?)
         }
         Commands::Delete(token) => token.find().and_then(|(api, id)| api.delete(&id)),
         Commands::List(common) => Api::new(common, Kind::Token)?.list(),
@@ -163,7 +163,7 @@ pub(super) fn run(command: Commands) -> Outcome {
                 token.service_identities.retain(|_| merge_service_identities);
                 token.node_identities.retain(|_| merge_node_identities);
             }
-            api.update(&id, &rights.over(&api, token)?)
+            api.update(&id, &rights.apply_to(&api, token)?)
         }
     }
 }

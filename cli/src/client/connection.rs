@@ -1,4 +1,4 @@
-//! Connections to an agent: by TCP or a unix socket, with or without TLS.
+//! Parses an agent's address and opens connections to it, over TCP or a Unix socket, with or without TLS.
 
 use std::io;
 use std::path::PathBuf;
@@ -16,16 +16,16 @@ use tokio::time::timeout;
 use super::Error;
 use super::options::Tls;
 
-/// Timeout for a connection.
+/// The timeout for opening a connection. The TLS handshake has a separate timeout of the same length.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const DEFAULT_PORT: u16 = 8500;
 const DEFAULT_HTTPS_PORT: u16 = 8501;
 
-/// Agent's address, and the way to reach it.
+/// An agent's address and the TLS settings for connecting to it.
 #[derive(Debug)]
 pub(super) struct Target {
     socket: Socket,
-    tls: Option<Secured>,
+    tls: Option<TlsSettings>,
 }
 
 #[derive(Debug)]
@@ -33,22 +33,22 @@ enum Socket {
     /// Host and port.
     Tcp(String),
     Unix(PathBuf),
-    /// The agent in this very process.
-    Within(Connector),
+    /// An agent that runs in this process.
+    InProcess(Connector),
 }
 
 #[derive(Debug)]
-struct Secured {
+struct TlsSettings {
     config: Arc<ClientConfig>,
-    /// Name that the agent's certificate must have.
+    /// The name that the agent's certificate must contain.
     name: ServerName<'static>,
 }
 
-/// Reason why an agent could not be reached.
+/// The reason why connecting to an agent failed.
 pub(super) enum Failure {
-    /// Nothing answers at the address.
+    /// The socket could not be connected.
     Dial(String),
-    /// One side does not accept the other.
+    /// The TLS handshake failed or timed out.
     Tls(String),
 }
 
@@ -56,40 +56,40 @@ impl Target {
     /// Parses an address as users write it: `host`, `host:port`, `http://…`, `https://…` or `unix:///path`.
     pub(super) fn new(address: &str, ssl: bool, options: &Tls) -> Result<Self, Error> {
         let (socket, is_encrypted) = parse(address, ssl)?;
-        let tls = is_encrypted.then(|| secured(&socket, options)).transpose()?;
+        let tls = is_encrypted.then(|| load_tls_settings(&socket, options)).transpose()?;
         Ok(Self { socket, tls })
     }
 
-    /// Returns the agent at `host:port`, without TLS.
+    /// Creates a target for `host:port`, without TLS.
     pub(super) fn plain(authority: String) -> Self {
         Self { socket: Socket::Tcp(authority), tls: None }
     }
 
-    /// Returns the agent in this very process.
+    /// Creates a target for an agent that runs in this process.
     pub(super) fn within(agent: Connector) -> Self {
-        Self { socket: Socket::Within(agent), tls: None }
+        Self { socket: Socket::InProcess(agent), tls: None }
     }
 
     /// Returns the value of the `Host` header.
     pub(super) fn host(&self) -> &str {
         match &self.socket {
             Socket::Tcp(authority) => authority,
-            Socket::Unix(_) | Socket::Within(_) => "localhost",
+            Socket::Unix(_) | Socket::InProcess(_) => "localhost",
         }
     }
 
-    /// Returns the beginning of all URLs, for errors.
+    /// Returns the scheme and host of the agent's URLs, for error messages.
     pub(super) fn origin(&self) -> String {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
         format!("{scheme}://{}", self.host())
     }
 
-    /// Returns network and address, for errors.
+    /// Returns the network type and address, such as `tcp 127.0.0.1:8500`, for error messages.
     pub(super) fn address(&self) -> String {
         match &self.socket {
             Socket::Tcp(authority) => format!("tcp {authority}"),
             Socket::Unix(path) => format!("unix {}", path.display()),
-            Socket::Within(_) => "the in-process agent".to_owned(),
+            Socket::InProcess(_) => "the in-process agent".to_owned(),
         }
     }
 
@@ -98,19 +98,19 @@ impl Target {
         let stream: Box<dyn Stream> = match &self.socket {
             Socket::Tcp(authority) => Box::new(dial(TcpStream::connect(authority)).await.map_err(Failure::Dial)?),
             Socket::Unix(path) => Box::new(dial(UnixStream::connect(path)).await.map_err(Failure::Dial)?),
-            Socket::Within(agent) => Box::new(dial(agent.connect()).await.map_err(Failure::Dial)?),
+            Socket::InProcess(agent) => Box::new(dial(agent.connect()).await.map_err(Failure::Dial)?),
         };
-        let Some(Secured { config, name }) = &self.tls else { return Ok(stream) };
+        let Some(TlsSettings { config, name }) = &self.tls else { return Ok(stream) };
         let connector = TlsConnector::from(config.clone());
         match timeout(CONNECT_TIMEOUT, connector.connect(name.clone(), stream)).await {
             Ok(Ok(stream)) => Ok(Box::new(stream)),
-            Ok(Err(error)) => Err(Failure::Tls(refusal(&error))),
+            Ok(Err(error)) => Err(Failure::Tls(describe_handshake_error(&error))),
             Err(_) => Err(Failure::Tls("tls: the handshake timed out".to_owned())),
         }
     }
 }
 
-/// Waits for a connection.
+/// Awaits `connecting` for at most `CONNECT_TIMEOUT`. Errors use Go's wording.
 pub(super) async fn dial<S>(connecting: impl Future<Output = io::Result<S>>) -> Result<S, String> {
     match timeout(CONNECT_TIMEOUT, connecting).await {
         Ok(connected) => connected.map_err(|error| go_connect_reason(&error)),
@@ -118,7 +118,7 @@ pub(super) async fn dial<S>(connecting: impl Future<Output = io::Result<S>>) -> 
     }
 }
 
-/// Returns the reason of a failed connection in Go's wording.
+/// Describes a connection error in Go's wording.
 fn go_connect_reason(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => "connect: connection refused".to_owned(),
@@ -129,8 +129,8 @@ fn go_connect_reason(error: &io::Error) -> String {
     }
 }
 
-/// Returns the socket of an address, and whether it uses TLS. As in Consul's client, `CONSUL_HTTP_SSL` holds even for an
-/// `http://` address.
+/// Parses an address, and returns the socket and whether to use TLS. As in Consul's client, `CONSUL_HTTP_SSL` enables
+/// TLS even for an `http://` address.
 fn parse(address: &str, ssl: bool) -> Result<(Socket, bool), Error> {
     let (is_encrypted, rest) = match address.split_once("://") {
         Some(("unix", "")) => {
@@ -166,8 +166,8 @@ fn parse(address: &str, ssl: bool) -> Result<(Socket, bool), Error> {
     Ok((Socket::Tcp(authority), is_encrypted))
 }
 
-/// Loads the certificates, and chooses the name to verify: by default the host of the address.
-fn secured(socket: &Socket, options: &Tls) -> Result<Secured, Error> {
+/// Loads the certificates and chooses the server name to verify. By default, that name is the host in the address.
+fn load_tls_settings(socket: &Socket, options: &Tls) -> Result<TlsSettings, Error> {
     let unsupported = |error: String| Error::Unsupported(format!("Error loading TLS settings: {error}"));
     let material = Material::load(&options.files).map_err(|error| unsupported(error.to_string()))?;
     let config = if options.skip_verify { tls::unverified(&material) } else { material.client() };
@@ -176,16 +176,16 @@ fn secured(socket: &Socket, options: &Tls) -> Result<Secured, Error> {
             let host = authority.rsplit_once(':').map_or(&**authority, |(host, _)| host);
             host.trim_start_matches('[').trim_end_matches(']')
         }
-        Socket::Unix(_) | Socket::Within(_) => "localhost",
+        Socket::Unix(_) | Socket::InProcess(_) => "localhost",
     };
     let name = options.server_name.as_deref().unwrap_or(host);
     let parsed = ServerName::try_from(name.to_owned());
     let name = parsed.map_err(|_| unsupported(format!("\"{name}\" is not a valid TLS server name")))?;
-    Ok(Secured { config, name })
+    Ok(TlsSettings { config, name })
 }
 
-/// Describes a failed handshake, and what to do if a user can help it.
-fn refusal(error: &io::Error) -> String {
+/// Describes a failed TLS handshake, with a hint if a command-line option can fix the failure.
+fn describe_handshake_error(error: &io::Error) -> String {
     let why = tls::explain(error).unwrap_or_else(|| error.to_string());
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
     let hint = match cause {
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_have_a_scheme_and_a_port() {
+    fn addresses_get_a_default_scheme_and_port() {
         let parsed = |address: &str, ssl| match parse(address, ssl).unwrap() {
             (Socket::Tcp(authority), is_encrypted) => (authority, is_encrypted),
             (other, is_encrypted) => (format!("{other:?}"), is_encrypted),
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn name_to_verify_is_the_host_unless_given() {
+    fn tls_server_name_defaults_to_the_host() {
         let name = |address: &str, server_name: Option<&str>| {
             let options = Tls { server_name: server_name.map(str::to_owned), skip_verify: true, ..Tls::default() };
             Target::new(address, true, &options).map(|target| target.tls.unwrap().name.to_str().into_owned())

@@ -4,60 +4,60 @@ use std::{fmt, io};
 
 use hyper::StatusCode;
 
-/// Reason for a failed request, in the wording of Consul's client.
+/// The reason why a request failed, in the wording of Consul's client.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Failed connection.
+    /// The connection could not be opened.
     #[error("{method} {url}: dial {address}: {reason} (is an agent running there?)")]
     Dial {
-        /// Method of the request.
+        /// The HTTP method of the request.
         method: &'static str,
-        /// URL of the request.
+        /// The URL of the request.
         url: String,
-        /// Network and address of the agent, such as `tcp 127.0.0.1:8500`.
+        /// The network type and address of the agent, such as `tcp 127.0.0.1:8500`.
         address: String,
-        /// Reason of the failure.
+        /// The reason for the failure.
         reason: String,
     },
-    /// Connection that one side refuses because of its certificate or version.
+    /// TLS failed, for example because one side rejected the other's certificate or protocol version.
     #[error("{method} {url}: {reason}")]
     Tls {
-        /// Method of the request.
+        /// The HTTP method of the request.
         method: &'static str,
-        /// URL of the request.
+        /// The URL of the request.
         url: String,
-        /// Reason of the refusal.
+        /// The reason for the failure.
         reason: String,
     },
-    /// Connection that ended before the response did.
+    /// The connection ended before the response was complete.
     #[error("{method} {url}: {reason}")]
     Broken {
-        /// Method of the request.
+        /// The HTTP method of the request.
         method: &'static str,
-        /// URL of the request.
+        /// The URL of the request.
         url: String,
-        /// Reason of the failure.
+        /// The reason for the failure.
         reason: String,
     },
-    /// Response with an unexpected status.
+    /// The response had an unexpected status code.
     #[error("Unexpected response code: {}{}", status.as_u16(), Parenthesised(text))]
     Status {
-        /// Status code.
+        /// The status code of the response.
         status: StatusCode,
-        /// Error message in the body.
+        /// The error message in the response body.
         text: String,
     },
-    /// Request that this client does not support.
+    /// Any other failure, such as an invalid setting, an invalid request or a response that cannot be decoded.
     #[error("{0}")]
     Unsupported(String),
-    /// Failure to write the response to its destination.
-    #[error("cannot write the response: {0}")]
+    /// The response could not be written to its destination.
+    #[error("cannot write the agent's response to the output: {0}")]
     Output(io::Error),
 }
 
 impl Error {
-    /// Returns the message of a command that failed while `doing` something ("listing members"), as Consul's commands
-    /// word it. A failed connection is reported without the action.
+    /// Formats the error as Consul's commands do. `doing` names the failed action, such as "listing members". If the
+    /// connection failed, the message omits the action.
     pub fn message(&self, doing: &str) -> String {
         match self {
             Self::Dial { address, reason, .. } => {
@@ -67,7 +67,8 @@ impl Error {
         }
     }
 
-    /// Returns the message of a command that Consul implements over HTTP: those query the agent for its name first.
+    /// Formats the error like Consul's HTTP-based commands. Those commands start by querying the agent's name. A
+    /// connection failure is therefore reported as a failure of that query.
     pub fn http_message(&self, doing: &str) -> String {
         match self {
             Self::Dial { .. } => format!("Error querying Lictor agent: {self}"),
@@ -85,7 +86,8 @@ impl Error {
         }
     }
 
-    /// Drops the agent's message unless it explains an invalid request, as Consul's client does for reads of keys.
+    /// Removes the agent's message from the error, unless the message explains why the request is invalid. Consul's
+    /// client does the same when it reads keys.
     #[must_use]
     pub fn without_text(self) -> Self {
         match self {
@@ -103,7 +105,7 @@ impl Error {
         text.strip_prefix("unreadable answer: ")
     }
 
-    /// Returns the agent's error message, or else a description of the error.
+    /// Returns the agent's error message if there is one, and otherwise a description of the error.
     pub fn text(&self) -> String {
         match self {
             Self::Status { text, .. } if !text.is_empty() => text.clone(),

@@ -1,4 +1,4 @@
-//! Connection options of the commands.
+//! The command-line options and environment variables that specify how a command connects to an agent.
 
 use std::path::PathBuf;
 
@@ -45,12 +45,12 @@ pub struct Agent {
 pub(super) struct Tls {
     pub(super) files: Files,
     pub(super) server_name: Option<String>,
-    /// Whether any certificate is accepted.
+    /// Whether to skip the verification of the agent's certificate.
     pub(super) skip_verify: bool,
 }
 
 impl Agent {
-    /// Completes the TLS options from the environment.
+    /// Returns the TLS settings. An option that was not given falls back to its environment variable.
     pub(super) fn tls(&self, variable: impl Fn(&str) -> Option<String>) -> Result<Tls, Error> {
         let path = |option: &Option<PathBuf>, name| {
             let given = option.clone().filter(|path| !path.as_os_str().is_empty());
@@ -74,15 +74,15 @@ impl Agent {
     }
 }
 
-/// Returns a variable of the environment. An empty value counts as absent. One that is no text is not absent: with its
-/// unreadable part replaced, it is refused where it is used.
+/// Returns the value of an environment variable, or `None` if it is unset or empty. Invalid UTF-8 is converted lossily.
+/// Such a value is then rejected later, instead of being treated as unset.
 pub(super) fn variable(name: &str) -> Option<String> {
     let value = std::env::var_os(name).filter(|value| !value.is_empty())?;
     Some(value.to_string_lossy().into_owned())
 }
 
-/// Returns the value of a boolean variable. One that is neither true nor false is an error, because a guess could send a
-/// token in clear text or to an unverified agent.
+/// Parses a boolean environment variable. Fails if the value is neither true nor false, because a wrong guess could
+/// send a token in clear text or to an unverified agent.
 pub(super) fn switch(variable: impl Fn(&str) -> Option<String>, name: &str) -> Result<Option<bool>, Error> {
     let Some(value) = variable(name) else { return Ok(None) };
     let read = go_boolean(&value).map(Some);
@@ -109,30 +109,30 @@ impl From<Agent> for Options {
 }
 
 impl Options {
-    /// Returns the given datacenter.
+    /// Returns the value of `-datacenter`, if it was given.
     pub fn datacenter(&self) -> Option<String> {
         (!self.datacenter.is_empty()).then(|| self.datacenter.clone())
     }
 
-    /// Returns whether any server may answer.
+    /// Returns whether `-stale` was given, which allows any server to respond.
     pub fn is_stale(&self) -> bool {
         self.stale
     }
 
-    /// Returns these options for a client whose requests go to the agent's own datacenter by default.
+    /// Clears `-datacenter`, so that requests go to the agent's own datacenter by default.
     pub fn in_local_datacenter(self) -> Self {
         Self { datacenter: String::new(), ..self }
     }
 }
 
-/// Options of commands that concern the agent itself. Older releases of Consul reached it by another protocol than
-/// HTTP, at an address of its own.
+/// Options of commands that act on the agent itself. Older Consul releases ran these commands over an RPC protocol,
+/// which had a separate address.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct AgentOptions {
     #[command(flatten)]
     pub(super) agent: Agent,
-    /// RPC address, as used by older Consul releases. Lictor uses HTTP instead: if no HTTP address is given, it
-    /// connects to port 8500 of the host in this address. [default: $CONSUL_RPC_ADDR]
+    /// RPC address, as used by older Consul releases. Lictor uses HTTP instead. If no HTTP address is given, Lictor
+    /// connects to port 8500 on the host of this RPC address. [default: $CONSUL_RPC_ADDR]
     #[arg(long, value_name = "address", help_heading = CONNECTION_OPTIONS)]
     pub(super) rpc_addr: Option<String>,
 }
@@ -143,7 +143,7 @@ mod tests {
     use crate::client::Client;
 
     #[test]
-    fn unreadable_switches_are_refused() {
+    fn invalid_boolean_variables_are_rejected() {
         for (name, value) in [("CONSUL_HTTP_SSL", "yes"), ("CONSUL_HTTP_SSL_VERIFY", "off")] {
             let variable = |asked: &str| (asked == name).then(|| value.to_owned());
             let refused = Client::with_environment(Options::default(), variable).unwrap_err().to_string();

@@ -1,4 +1,4 @@
-//! What a command that talks to an agent needs of its process: a runtime, and the signals that it may handle.
+//! The async runtime and the signal handling of commands that connect to an agent.
 
 use std::fs;
 
@@ -6,17 +6,19 @@ use rustix::process::Signal;
 
 use super::Error;
 
-/// Runtime of a command. Dropping it leaves behind what still blocks a thread: the system looks up a name for many seconds
-/// and cannot be interrupted, and a command that was told to stop must end at once. So anything that has to be written
-/// must be written within [`block_on`](Self::block_on).
+/// The async runtime of a command.
+///
+/// Dropping the runtime does not wait for blocking tasks, so all writes must complete within
+/// [`block_on`](Self::block_on). Waiting would keep an interrupted command from exiting immediately, because a system
+/// DNS lookup can take many seconds and cannot be cancelled.
 #[derive(Debug)]
 pub struct Runtime(Option<tokio::runtime::Runtime>);
 
 impl Runtime {
-    /// Makes a runtime for the current thread.
+    /// Creates a current-thread runtime.
     ///
     /// # Errors
-    /// If the system is out of resources.
+    /// Fails if the system is out of resources.
     pub(super) fn new() -> Result<Self, Error> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime =
@@ -24,10 +26,10 @@ impl Runtime {
         Ok(Self(Some(runtime)))
     }
 
-    /// Runs a future to its end.
+    /// Runs a future to completion.
     ///
     /// # Panics
-    /// If it is called within another runtime.
+    /// Panics if called from within another runtime.
     pub fn block_on<F: Future>(&self, future: F) -> F::Output {
         self.0.as_ref().expect("the async runtime exists until this value is dropped").block_on(future)
     }
@@ -41,8 +43,11 @@ impl Drop for Runtime {
     }
 }
 
-/// Returns those of `signals` that this process does not ignore. Whoever starts a command with an ignored signal, as `nohup`
-/// and shells do, wants it to go on. Call this before the signals are handled; without `/proc` it returns all of them.
+/// Filters `signals` down to those that this process does not ignore. Returns all of `signals` if `/proc` is
+/// unavailable. Call this function before installing signal handlers.
+///
+/// A parent process such as `nohup` or a shell can make its child ignore a signal. The parent then expects the child to
+/// survive that signal.
 #[must_use]
 pub fn not_ignored(signals: &[Signal]) -> Vec<Signal> {
     let ignored = ignored(&fs::read_to_string("/proc/self/status").unwrap_or_default());
@@ -62,13 +67,13 @@ pub async fn until_interrupted<T>(future: impl Future<Output = T>) -> Option<T> 
     }
 }
 
-/// Returns the set of ignored signals in a process's status.
+/// Parses the bit mask of ignored signals from the contents of `/proc/self/status`.
 fn ignored(status: &str) -> u64 {
     let set = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     set.and_then(|set| u64::from_str_radix(set.trim(), 16).ok()).unwrap_or(0)
 }
 
-/// Returns a signal's bit in such a set.
+/// Returns the bit that represents `signal` in a signal mask.
 fn bit(signal: Signal) -> u64 {
     1 << (signal.as_raw() - 1)
 }

@@ -1,5 +1,5 @@
-//! Remembers the last request that the agent refused. Consul's error messages omit much of the cause, so the commands
-//! add a hint from this record.
+//! Records the last request that the agent rejected. Consul's error messages omit much of the cause, so the commands
+//! use this record to add a hint.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -7,7 +7,7 @@ use api_client::transport::Body;
 use futures_util::TryStreamExt as _;
 use hyper::{Method, Request, Response, StatusCode};
 
-/// The maximum number of bytes of a response body that are kept.
+/// The maximum number of bytes to keep from a response body.
 const MAX_TEXT_BYTES: usize = 4 << 10;
 
 static LAST: Mutex<Option<Refusal>> = Mutex::new(None);
@@ -27,13 +27,13 @@ pub struct Refusal {
 }
 
 impl Refusal {
-    /// Returns the last refusal in this process.
+    /// Returns the most recent rejected request of this process.
     #[must_use]
     pub fn last() -> Option<Self> {
         LAST.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Notes the facts about a request, before it is sent.
+    /// Captures the relevant properties of a request before it is sent.
     pub(super) fn of<B>(request: &Request<B>) -> Self {
         let replicated = ["/v1/kv/", "/v1/catalog/", "/v1/health/", "/v1/snapshot"];
         let (path, query) = (request.uri().path(), request.uri().query().unwrap_or_default());

@@ -1,4 +1,5 @@
-//! The commands' transport. It connects to a [`Target`] and reports failures in the wording of Go's HTTP client.
+//! The HTTP transport of the commands. It connects to a [`Target`] and reports failures in the wording of Go's HTTP
+//! client.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use super::connection::{Failure, Stream, Target, dial};
 use super::error::Error;
 use super::refusal::Refusal;
 
-/// A transport whose errors have an [`Error`] as their cause.
+/// The HTTP transport of the commands. Each error that it returns has an [`Error`] as its cause.
 #[derive(Clone, Debug)]
 pub(super) struct CommandTransport {
     dialer: Arc<Dialer>,
@@ -26,7 +27,7 @@ pub(super) struct CommandTransport {
 #[derive(Debug)]
 struct Dialer {
     target: Target,
-    /// The address of the RPC protocol of older commands. It is tried only if the agent cannot be reached by HTTP.
+    /// The legacy RPC address. The transport tries this address only if the agent is unreachable over HTTP.
     rpc: Option<String>,
 }
 
@@ -40,7 +41,8 @@ enum ConnectError {
 }
 
 impl Dialer {
-    /// Connects to the agent. If that fails and the RPC address refuses connections too, the error names the latter.
+    /// Connects to the agent. If both the HTTP address and the legacy RPC address are unreachable, the error names the
+    /// RPC address.
     async fn connect(&self) -> Result<Box<dyn Stream>, ConnectError> {
         let reason = match self.target.connect().await {
             Ok(stream) => return Ok(stream),
@@ -64,7 +66,8 @@ impl CommandTransport {
             let dialer = Arc::clone(&shared);
             async move { dialer.connect().await.map_err(io::Error::other) }
         });
-        // A command may use a new runtime for each request, and connections end with their runtime.
+        // Do not pool connections: a command may use a new runtime for each request, and a connection closes with its
+        // runtime.
         Self { dialer, http: http.max_idle_connections(0) }
     }
 
@@ -78,7 +81,7 @@ impl CommandTransport {
         self.dialer.rpc.as_deref()
     }
 
-    /// Opens a connection and closes it again.
+    /// Checks that the agent is reachable by opening a connection and closing it.
     pub(super) async fn check_connection(&self) -> Result<(), Error> {
         let context = Context { method: "Get", url: format!("{}/v1/", self.dialer.target.origin()) };
         self.dialer.connect().await.map(drop).map_err(|error| context.unconnected(&error))
@@ -119,14 +122,15 @@ impl Transport for CommandTransport {
     }
 }
 
-/// The method and URL of a request, for its errors.
+/// The method and URL of a request, for error messages.
 struct Context {
     method: &'static str,
     url: String,
 }
 
 impl Context {
-    /// Rewords the errors of an exchange, including those of its response body, and records a refusal.
+    /// Wraps `exchange` to reword its errors, including errors from reading the response body. Also records the
+    /// response if the agent rejected the request.
     fn wrap(self, refusal: Refusal, exchange: Exchange<'_>) -> Exchange<'_> {
         Box::pin(async move {
             let response = refusal.record(exchange.await.map_err(|error| self.reword(error))?);
@@ -161,7 +165,7 @@ impl Context {
 
     fn broken(&self, error: &hyper::Error) -> Error {
         let (method, url) = (self.method, self.url.clone());
-        // An agent that requires a client certificate says so only after the handshake.
+        // If the agent requires a client certificate, its TLS error arrives only after the handshake has completed.
         if let Some(why) = lictor_runtime::tls::explain(error) {
             return Error::Tls { method, url, reason: format!("tls: {why}") };
         }

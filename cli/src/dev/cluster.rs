@@ -1,4 +1,4 @@
-//! The server processes of a local cluster.
+//! Starts, monitors and stops the server processes of a `lictor dev` cluster.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -17,13 +17,13 @@ use tokio::time::{Instant, sleep};
 use super::janitor::Janitor;
 use crate::child::describe_status;
 
-/// The time within which the cluster must be ready.
+/// The timeout for the cluster to become ready.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// The interval at which the servers' files are checked during the start.
+/// The interval at which the servers' files are polled during startup.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The number of log lines in the report of a failed start.
+/// The number of log lines shown when a server fails to start.
 const LOG_LINES: usize = 10;
-/// The settings that the user's configuration may override.
+/// The default settings of the servers. The user's configuration may override them.
 const DEFAULTS: &str = "performance { raft_multiplier = 1 }\nui_config { enabled = true }\nretry_interval = \"1s\"\n";
 
 /// The servers that have been started. Dropping the cluster kills them.
@@ -34,7 +34,7 @@ pub(super) struct Cluster<'j> {
 
 struct Server {
     name: String,
-    /// The data directory. The log and the ready file have the same path with an extension.
+    /// The data directory. The log and the ready file are stored next to it, with the extensions `.log` and `.json`.
     data_dir: PathBuf,
     process: Guarded,
 }
@@ -48,8 +48,8 @@ impl<'j> Cluster<'j> {
         self.janitor.directory()
     }
 
-    /// Starts `count` servers with the user's configuration, and waits until all can serve writes. Returns the content of
-    /// the cluster's ready file.
+    /// Starts `count` servers with the user's configuration, and waits until all of them can serve writes. Returns the
+    /// content of the cluster's ready file.
     pub(super) async fn start(&mut self, count: u8, files: &[PathBuf], hcl: &[String]) -> Result<Value, String> {
         let deadline = Instant::now() + START_TIMEOUT;
         let defaults = self.directory().join("defaults.hcl");
@@ -72,7 +72,7 @@ impl<'j> Cluster<'j> {
         Ok(json!({ "http": first["http"], "https": first["https"], "dns": first["dns"], "servers": servers }))
     }
 
-    /// Reports each server that exits. Returns when none is left.
+    /// Prints a message for each server that exits. Returns when all servers have exited.
     pub(super) async fn report_exits(&mut self) {
         let mut exits = exits(&mut self.servers);
         while let Some((_, message)) = exits.next().await {
@@ -84,7 +84,7 @@ impl<'j> Cluster<'j> {
     pub(super) async fn stop(self) {
         let guards: Vec<_> = self.servers.into_iter().filter_map(|server| server.process.end()).collect();
         for mut guard in guards {
-            // The janitor waits for the servers in any case.
+            // Errors are ignored, because the janitor also waits for the servers.
             let _ = guard.wait().await;
         }
     }
@@ -93,7 +93,8 @@ impl<'j> Cluster<'j> {
         let name = format!("s{}", self.servers.len() + 1);
         let failed = |error: io::Error| format!("cannot start the server {name}: {error}");
         let data_dir = self.directory().join(&name);
-        // The last fragment takes precedence, so the user's files cannot point a server at real data.
+        // These settings are passed as the last HCL fragment, which takes precedence. The user's files therefore cannot
+        // point a server at real data.
         let fixed = json!({
             "node_name": name, "data_dir": data_dir, "bind_addr": "127.0.0.1", "advertise_addr": "127.0.0.1",
             "server": true, "bootstrap": false, "bootstrap_expect": count,
@@ -140,7 +141,7 @@ impl<'j> Cluster<'j> {
     }
 }
 
-/// Returns a stream of the servers that exit, each with a message.
+/// Returns a stream that yields each server when it exits, along with a message about the exit.
 fn exits(servers: &mut [Server]) -> FuturesUnordered<impl Future<Output = (&Server, String)>> {
     servers.iter_mut().map(Server::exit).collect()
 }
@@ -153,7 +154,8 @@ impl Server {
         (self, message)
     }
 
-    /// Returns the server's ready file with the path of its log, once the server is ready.
+    /// Returns the contents of the server's ready file, with the server's log path added. Returns `None` if the server
+    /// is not ready yet.
     fn description(&self) -> Option<Value> {
         let mut description = ready_file::read(&self.data_dir.with_extension("json"))?;
         description["log"] = json!(self.data_dir.with_extension("log"));

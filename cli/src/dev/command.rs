@@ -1,4 +1,4 @@
-//! The user's command, which runs against the local cluster.
+//! Runs the user's command against the `lictor dev` cluster.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -19,11 +19,11 @@ const CANNOT_RUN: u8 = 126;
 const NOT_FOUND: u8 = 127;
 /// The signals that a terminal sends to its whole foreground process group.
 const FROM_TERMINAL: [Signal; 2] = [Signal::INT, Signal::QUIT];
-/// The number of bytes of a script in which Linux looks for the interpreter.
+/// How many bytes of a script Linux reads to find the interpreter in the `#!` line.
 const SHEBANG_BYTES: u64 = 256;
 
-/// Runs a command with the cluster's address and file in its environment, and passes signals on to it. Returns its exit
-/// status.
+/// Runs a command and forwards signals to it. The command's environment contains the cluster's address and the path of
+/// the cluster's JSON file. Returns the command's exit status.
 pub(super) async fn run(
     program: &OsStr,
     arguments: &[OsString],
@@ -38,14 +38,15 @@ pub(super) async fn run(
     let order = Order { program, arguments, group: !shares_group, input: Some(stdin.as_fd()) };
     let guard = Guard::of_this_program().map_err(failed)?;
     let mut command = Guarded::spawn(&guard, &order, |command| {
-        // A CONSUL_HTTP_SSL that was meant for another cluster would override the scheme of the address.
+        // Remove `CONSUL_HTTP_SSL`. A value that was meant for another cluster would override the scheme of this
+        // address.
         command.env("CONSUL_HTTP_ADDR", address).env("LICTOR_DEV_FILE", file).env_remove("CONSUL_HTTP_SSL");
     })
     .map_err(failed)?;
     if let Err(error) = command.started().await {
         let is_missing = error.kind() == io::ErrorKind::NotFound;
         let remedy = is_missing.then(|| interpreter_remedy(program)).flatten();
-        let remedy = remedy.unwrap_or("Check the command after --");
+        let remedy = remedy.unwrap_or("Check the command that follows \"--\"");
         complain!("lictor dev: cannot run {}: {error}. {remedy}", program.display());
         return Ok(if is_missing { NOT_FOUND } else { CANNOT_RUN });
     }
@@ -54,13 +55,14 @@ pub(super) async fn run(
             status = command.wait() => break status.map_err(failed)?,
             signal = signals.next() => signal,
         };
-        // A second Ctrl-C would make test runners skip their teardown.
+        // The terminal has already sent this signal to the command. A second Ctrl-C would make test runners skip their
+        // teardown.
         if !(shares_group && FROM_TERMINAL.contains(&signal)) {
             // The command may have just exited.
             let _ = command.signal(signal);
         }
     };
-    // Kills the processes that the command has left in its group, if there are any.
+    // Kill any processes that remain in the command's process group.
     let _ = command.signal(Signal::KILL);
     if let Some(mut guard) = command.end() {
         guard.wait().await.map_err(failed)?;
@@ -69,8 +71,8 @@ pub(super) async fn run(
     Ok(code.unwrap_or_else(|| killed_by(status.signal().unwrap_or_default())))
 }
 
-/// Returns the remedy for "No such file or directory" if `program` is a script that exists. The missing file is then
-/// the script's interpreter.
+/// Returns a remedy for a "No such file or directory" error if `program` is a script that exists. The error then means
+/// that the script's interpreter is missing.
 fn interpreter_remedy(program: &OsStr) -> Option<&'static str> {
     let path = if program.as_encoded_bytes().contains(&b'/') {
         Path::new(program).to_owned()

@@ -1,8 +1,8 @@
 //! The process that owns the temporary directory of a local cluster.
 //!
-//! The janitor creates the directory, prints its path and reads its standard input, which is a pipe. `lictor dev` and
-//! every server hold the other end open, so the input ends when the last of them has exited, for whatever reason. The
-//! janitor then removes the directory.
+//! The janitor creates the directory, prints its path, and then reads from a pipe on its standard input. `lictor dev`
+//! and every server hold the write end of the pipe open. The janitor therefore sees EOF once all of these processes
+//! have exited, for any reason. The janitor then removes the directory.
 
 use std::fs::Permissions;
 use std::io::{self, PipeWriter};
@@ -18,7 +18,7 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-/// How long `lictor dev` waits for the removal. The janitor continues after that.
+/// How long `lictor dev` waits for the directory to be removed. The janitor keeps running after this timeout.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running janitor process.
@@ -29,22 +29,25 @@ pub(super) struct Janitor {
 }
 
 impl Janitor {
-    /// Starts a janitor, and waits until it has created the directory. It will also remove this process's `ready_file`.
+    /// Starts a janitor and waits until it has created the directory. The janitor also removes this process's
+    /// `ready_file` during cleanup.
     pub(super) async fn start(ready_file: Option<&Path>) -> Result<Self, String> {
-        let failed = |error: io::Error| format!("cannot start the process that removes the cluster's data: {error}");
+        let failed =
+            |error: io::Error| format!("cannot start the cleanup process for the cluster's temporary data: {error}");
         let (input, pipe) = io::pipe().map_err(failed)?;
         let mut command = Command::new(this_program().map_err(failed)?);
         command.arg0("lictor").args(["dev", "-janitor"]);
         if let Some(path) = ready_file {
             command.arg("-ready-file").arg(path);
         }
-        // In its own process group, the janitor survives a SIGKILL to the group of `lictor dev`.
+        // Give the janitor its own process group, so that it survives a SIGKILL that is sent to the process group of
+        // `lictor dev`.
         let mut process = command.stdin(input).stdout(Stdio::piped()).process_group(0).spawn().map_err(failed)?;
         let mut line = String::new();
         if let Some(output) = process.stdout.take() {
             BufReader::new(output).read_line(&mut line).await.map_err(failed)?;
         }
-        // If there is no path, the janitor has printed the cause.
+        // If the janitor printed no path, it has already reported the cause on standard error.
         let directory = serde_json::from_str(&line).map_err(|_| "the cluster was not started".to_owned())?;
         Ok(Self { process, pipe, directory })
     }
@@ -53,7 +56,8 @@ impl Janitor {
         &self.directory
     }
 
-    /// Returns the descriptor that a process must keep open for as long as it uses the directory.
+    /// Returns a file descriptor that keeps the directory alive. A process must keep the descriptor open while it uses
+    /// the directory.
     pub(super) fn lease(&self) -> BorrowedFd<'_> {
         self.pipe.as_fd()
     }

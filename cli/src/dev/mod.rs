@@ -1,7 +1,8 @@
-//! `lictor dev`: runs a local cluster, by itself or for the duration of a command.
+//! The `lictor dev` command, which runs a local cluster until it is interrupted or until a given command exits.
 //!
-//! The servers and the command run under guard processes, which kill them if this process is killed. A janitor process
-//! owns the cluster's directory and removes it when this process and all servers have exited.
+//! The servers and the command run under guard processes. If this process is killed, the guards kill the servers and
+//! the command. A janitor process owns the cluster's directory, and removes it once this process and all servers have
+//! exited.
 
 mod cluster;
 mod command;
@@ -19,11 +20,11 @@ use self::cluster::Cluster;
 use self::janitor::Janitor;
 use crate::signals::Signals;
 
-/// The largest number of servers.
+/// The maximum number of servers.
 const MAX_SERVERS: i64 = 9;
 /// The exit status if the cluster fails. `env` and `timeout` use the same status for their own failures.
 const CLUSTER_FAILED: u8 = 125;
-/// The signals that are passed on to the command. Without a command, they stop the cluster.
+/// The signals that are forwarded to the command. Without a command, these signals stop the cluster.
 const HANDLED: [Signal; 6] = [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2];
 
 /// Runs a temporary local cluster
@@ -65,9 +66,14 @@ pub(crate) fn run(args: &Args) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let status = runtime.map_err(|error| error.to_string()).and_then(|runtime| {
         runtime.block_on(async {
-            // The janitor handles the signals too, and thereby outlives them.
-            let signals = Signals::new(&HANDLED).map_err(|error| format!("cannot handle signals: {error}"))?;
-            if args.janitor { janitor::serve(args.ready_file.as_deref()).map(|()| 0) } else { own(args, signals).await }
+            // The janitor also installs these handlers, so that the signals do not terminate it.
+            let signals =
+                Signals::new(&HANDLED).map_err(|error| format!("cannot install the signal handlers: {error}"))?;
+            if args.janitor {
+                janitor::serve(args.ready_file.as_deref()).map(|()| 0)
+            } else {
+                run_cluster(args, signals).await
+            }
         })
     });
     ExitCode::from(status.unwrap_or_else(|why| {
@@ -76,8 +82,8 @@ pub(crate) fn run(args: &Args) -> ExitCode {
     }))
 }
 
-/// Creates the cluster, uses it and removes it. Returns the exit status.
-async fn own(args: &Args, mut signals: Signals) -> Result<u8, String> {
+/// Creates the cluster, calls `serve`, and then removes the cluster. Returns the exit status.
+async fn run_cluster(args: &Args, mut signals: Signals) -> Result<u8, String> {
     let ready_file = args.ready_file.clone().map(ReadyFile::prepare).transpose()?;
     let janitor = Janitor::start(args.ready_file.as_deref()).await?;
     let mut cluster = Cluster::new(&janitor);
@@ -113,7 +119,7 @@ async fn serve(
     }
     if let [program, arguments @ ..] = &args.command[..] {
         let command = command::run(program, arguments, &address, &file, signals);
-        // A test may stop servers on purpose, so the command continues even without any server.
+        // A test may stop servers on purpose, so the command keeps running even if all servers have exited.
         let servers = async {
             cluster.report_exits().await;
             std::future::pending().await

@@ -14,10 +14,11 @@ use crate::client;
 use crate::format::Format;
 use crate::text;
 
-/// Limit of a script in bytes. The store's limit is lower and reports the error; this one protects the memory.
+/// The maximum size of a script, which bounds memory use. The store enforces a lower limit and reports its own error.
 const SCRIPT_BYTES: u64 = 16 << 20;
 
-/// Options that make a job safer, so that the job does more than intended if they become part of the command.
+/// The options that make a job safer. A user may put one of them among the remote command's arguments by mistake. The
+/// option then has no effect, and the job does more than intended.
 const SAFEGUARDS: [&str; 8] =
     ["-dry-run", "--dry-run", "-filter", "-max-failures", "-node-meta", "-service-name", "-timeout", "-wait-healthy"];
 
@@ -49,14 +50,15 @@ pub(crate) struct Args {
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
           default_value_t = true)]
     shell: bool,
-    /// Time after which each node terminates the command and counts as failed.
+    /// Time limit for the command on each node. A node that exceeds it terminates the command and counts as failed.
     #[arg(long, value_name = "time")]
     timeout: Option<String>,
     /// Key prefix under which the job's data is stored in the key-value store.
     #[arg(long, value_name = "prefix", default_value = "_rexec")]
     prefix: String,
-    /// How long to wait for a response from the nodes. A node that stays silent for longer fails a rollout or ends the
-    /// job. The time is doubled while a node is running the command, and does not limit the command. [default: 2s]
+    /// How long to wait for a response from the nodes. If a node stays silent for longer, a rollout fails or the job
+    /// ends. The wait is doubled while a node is running the command. This option does not limit the command's run
+    /// time. [default: 2s]
     #[arg(long, value_name = "time", default_value = "2s", hide_default_value = true)]
     wait: String,
     /// Time to wait for the job to replicate to all servers before the nodes are notified. [default: 200ms]
@@ -77,7 +79,8 @@ pub(crate) struct Args {
     /// Metadata that the nodes must have. May be repeated.
     #[arg(long, value_name = "key=value", help_heading = "Targets")]
     node_meta: Vec<String>,
-    /// Filter expression on the fields of /v1/catalog/nodes, or of /v1/health/service with -service-name.
+    /// Filter expression on the fields of /v1/catalog/nodes. With -service-name, it applies to the fields of
+    /// /v1/health/service.
     #[arg(long, value_name = "expression", help_heading = "Targets")]
     filter: Option<String>,
     /// List the target nodes and run nothing.
@@ -86,8 +89,8 @@ pub(crate) struct Args {
     /// Maximum number of nodes that run the command at the same time.
     #[arg(long, value_name = "number", help_heading = "Rollout")]
     max_parallel: Option<String>,
-    /// Number or percentage of nodes that run the command first, such as 3 or 10%. The remaining nodes run it only if
-    /// it succeeds on these nodes.
+    /// Number or percentage of nodes that run the command first, such as 3 or 10%. The remaining nodes start only if
+    /// the command succeeds on these first nodes.
     #[arg(long, value_name = "number", help_heading = "Rollout")]
     canary: Option<String>,
     /// Count a node as finished only when the checks of the service pass again. Requires -service-name. Implies
@@ -100,13 +103,13 @@ pub(crate) struct Args {
     /// Number of failed nodes that a rollout tolerates. After one more failure, no further nodes start. [default: 0]
     #[arg(long, value_name = "number", help_heading = "Rollout")]
     max_failures: Option<String>,
-    /// Print the output when the job ends, once for all nodes with the same result.
+    /// Print the output when the job ends. Nodes with the same result are grouped, and their output is printed once.
     #[arg(long, help_heading = "Output")]
     pub(super) group: bool,
     #[command(flatten)]
     pub(super) format: Format,
-    /// Print one JSON object for each line of output and each step, while the job runs. For one document with a result
-    /// per node, use -format=json.
+    /// Stream JSON while the job runs: one object per output line and per step. To get a single document with each
+    /// node's result, use -format=json.
     #[arg(long, help_heading = "Output")]
     pub(super) json: bool,
     /// Print each step, and list the expected nodes on standard error.
@@ -116,7 +119,7 @@ pub(crate) struct Args {
     command: Vec<String>,
 }
 
-/// Reason why a job is not started.
+/// The reason why a job is not started.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Refused {
     NoCommand,
@@ -146,15 +149,16 @@ impl Args {
         Ok(Coordinator::new(self.command(read_script)?, options)?)
     }
 
-    /// Returns whether the job uses an option that always comes with a summary. Other jobs keep Consul's output when
-    /// standard error is redirected, because scripts parse it.
+    /// Returns whether the job's options force the summary to be printed. Otherwise the output must match Consul's when
+    /// standard error is redirected, because scripts parse that output.
     pub(super) fn wants_summary(&self) -> bool {
         let values = [&self.name, &self.timeout, &self.service_name, &self.filter, &self.max_failures];
         values.iter().any(|value| value.is_some()) || !self.node_meta.is_empty() || self.group
     }
 
-    /// Returns an explanation if the command's arguments contain an option that was probably meant for `lictor exec`.
-    /// `line` is the whole command line, in which `--` before the command confirms the arguments.
+    /// Detects a `lictor exec` option that was probably put among the remote command's arguments by mistake. Returns an
+    /// explanation if there is one. `line` is the whole command line. A `--` before the remote command disables this
+    /// check.
     pub(super) fn misplaced_safeguard(&self, line: &[OsString]) -> Option<String> {
         if line.iter().rev().nth(self.command.len()).is_some_and(|word| word == "--") {
             return None;
@@ -163,26 +167,27 @@ impl Args {
         let option = names.find(|name| SAFEGUARDS.contains(name))?;
         Some(format!(
             "{option} comes after the command, so it is an argument of that command and has no effect on lictor exec. \
-             Put {option} before the command, or put -- before the command to confirm its arguments."
+             Put {option} before the command, or put -- before the command if {option} is meant for that command."
         ))
     }
 
     fn check_combinations(&self) -> Result<(), String> {
         let formats = [self.group, self.json, self.format.is_json()].into_iter().filter(|is_set| *is_set).count();
         let conflicts = [
-            (formats > 1, "-group, -json and -format=json exclude each other: choose one"),
+            (formats > 1, "-group, -json and -format=json cannot be combined: choose one"),
             (
                 self.name.is_some() && !self.command.is_empty(),
                 "a named command takes no arguments: pass its parameters as -param=name=value",
             ),
             (
                 self.max_failures.is_some() && self.max_parallel.is_none() && !self.wait_healthy,
-                "-max-failures has no effect if the nodes start at once: add -max-parallel or -wait-healthy",
+                "-max-failures has no effect if all nodes run the command at the same time: add -max-parallel or \
+                 -wait-healthy",
             ),
             (self.name.is_none() && !self.param.is_empty(), "-param applies only to named commands: add -name"),
             (
                 self.health_timeout.is_some() && !self.wait_healthy,
-                "-health-timeout has no effect by itself: add -wait-healthy",
+                "-health-timeout has no effect without -wait-healthy: add -wait-healthy",
             ),
         ];
         conflicts.iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, why)| Err((*why).to_owned()))
@@ -212,7 +217,7 @@ impl Args {
             wait: time("wait", &self.wait)?,
             wait_repl: time("wait-repl", &self.wait_repl)?,
             datacenter: self.client.datacenter(),
-            // The client sends it.
+            // The HTTP client adds the token to each request.
             token: None,
             stale: self.client.is_stale(),
             max_parallel,
@@ -233,7 +238,7 @@ impl Args {
             return Ok(CommandSpec::Named { name: name.clone(), params: pairs("param", &self.param, &['='])? });
         }
         match &self.command[..] {
-            // A dry run needs no command, and this one is never sent.
+            // A dry run needs no command. This placeholder is never sent.
             [] if self.dry_run => Ok(CommandSpec::Command("true".to_owned())),
             [only] if only == "-" && !self.shell => {
                 Err("Cannot configure -shell=false when reading from stdin".to_owned())
@@ -260,7 +265,7 @@ fn invalid(name: &str, text: &str, why: &str) -> String {
     format!("invalid value \"{text}\" for flag -{name}: {why}")
 }
 
-/// Parses a duration. As in Consul, a negative one counts as zero.
+/// Parses a duration. As in Consul, a negative duration is treated as zero.
 fn time(name: &str, text: &str) -> Result<Duration, String> {
     let time = duration::parse_positive(text).map(Option::unwrap_or_default);
     time.ok_or_else(|| invalid(name, text, &duration::why_not(text)))
@@ -312,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_for_the_shell_unless_there_is_none() {
+    fn commands_run_in_a_shell_unless_disabled() {
         assert_eq!(command(&["--", "echo", "a  b"]), Ok(CommandSpec::Command("echo a  b".into())));
         assert_eq!(
             command(&["--shell=false", "--", "echo", "a  b"]),
@@ -325,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn safeguard_after_the_command_is_noticed() {
+    fn safeguard_after_the_command_is_detected() {
         let is_noticed = |before: &[&str], command: &[&str]| {
             let line: Vec<OsString> = [before, command].concat().into_iter().map(OsString::from).collect();
             args(&[&["--"], command].concat()).misplaced_safeguard(&line).is_some()
@@ -343,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_requests_are_refused_without_a_call() {
+    fn invalid_options_are_rejected_without_a_request() {
         assert_eq!(args(&[]).coordinator().unwrap_err(), Refused::NoCommand);
         assert_eq!(args(&["--shell=false"]).coordinator().unwrap_err(), Refused::NoCommand);
         for (words, expected) in [
@@ -363,7 +368,7 @@ mod tests {
             ("--max-failures=0 a", "add -max-parallel"),
             ("--max-failures=1 --canary=1 a", "add -max-parallel"),
             ("--service-name=web --filter=Meta.rack==1 a", "Node.Meta"),
-            ("--group --json a", "exclude each other"),
+            ("--group --json a", "cannot be combined"),
         ] {
             let refused = args(&words.split(' ').collect::<Vec<_>>()).coordinator().unwrap_err();
             assert!(matches!(&refused, Refused::Other(why) if why.contains(expected)), "{words}: {refused:?}");

@@ -1,4 +1,5 @@
-//! `lictor exec`: runs a command on many nodes.
+//! The `lictor exec` command, which runs a command on many nodes. It drives the engine's coordinator over HTTP and
+//! prints the job's events.
 
 mod args;
 mod printer;
@@ -27,15 +28,16 @@ pub(crate) use args::Args;
 use args::Refused;
 use printer::Printer;
 
-/// Signals that interrupt the job. Without cleanup, it would go on elsewhere after a lost connection too.
+/// The signals that interrupt the job. SIGHUP is included so that the job is cleaned up when the user's connection is
+/// lost. Otherwise the job would continue on the nodes.
 const INTERRUPTING: [Signal; 4] = [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT];
 
-/// Timeout for printing the last lines of an interrupted job.
+/// The timeout for printing the last lines of an interrupted job.
 const FINISH_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) fn run(args: Args) -> ExitCode {
     if let Some(explanation) = args.misplaced_safeguard(&std::env::args_os().collect::<Vec<_>>()) {
-        // Existing scripts may pass such an argument on purpose, so only a person is stopped.
+        // Existing scripts may pass such an argument on purpose, so this is an error only in a terminal.
         if io::stderr().is_terminal() {
             return error::status(Err(CommandError(explanation)));
         }
@@ -45,7 +47,7 @@ pub(crate) fn run(args: Args) -> ExitCode {
     let coordinator = match args.coordinator() {
         Ok(coordinator) => coordinator,
         Err(Refused::NoCommand) => {
-            // Error and help go to the same stream, as in Consul.
+            // The error and the help text go to the same stream, as in Consul.
             say!("{}\n", OptionsError::NoCommand);
             return help::show(&crate::definition(), &["exec".to_owned()]);
         }
@@ -74,20 +76,20 @@ pub(crate) fn run(args: Args) -> ExitCode {
     }
 }
 
-/// Thread that prints the job's events. Standard output may be a pipe without a reader or a paused terminal, and the
-/// job must go on regardless.
+/// A thread that prints the job's events. Writes to standard output can block on an unread pipe or a paused terminal.
+/// Using a separate thread keeps such writes from stalling the job.
 struct PrinterThread {
     sender: Sender<(Message, oneshot::Sender<()>)>,
 }
 
-/// Message to the printer thread.
+/// A message to the printer thread.
 enum Message {
     Event(CoordinatorEvent),
     Finished(Outcome),
 }
 
 impl PrinterThread {
-    /// Starts the thread. As with every other command, a closed pipe interrupts the job.
+    /// Starts the thread. A closed output pipe interrupts the job, in the same way that it ends other commands.
     fn start(mut printer: Printer, interruption: Interruption) -> Self {
         let (sender, messages) = channel::<(Message, oneshot::Sender<()>)>();
         std::thread::spawn(move || {
@@ -102,14 +104,14 @@ impl PrinterThread {
                 {
                     complain!("Failed to print the output: {error}");
                 }
-                // The sender may not wait for it.
+                // The caller may have dropped the receiver.
                 let _ = done.send(());
             }
         });
         Self { sender }
     }
 
-    /// Sends a message; the future completes once it is printed.
+    /// Queues a message. The returned future completes once the message has been printed.
     fn send(&self, message: Message) -> impl Future<Output = ()> + use<> {
         let (done, printed) = oneshot::channel();
         let _ = self.sender.send((message, done));
@@ -118,7 +120,8 @@ impl PrinterThread {
         }
     }
 
-    /// Prints the last lines. After an interruption it waits only briefly: the user may not read any more.
+    /// Prints the job's last lines. If the job was interrupted, this method waits for at most `FINISH_TIMEOUT`, because
+    /// the user may have stopped reading the output.
     async fn finish(&self, outcome: Outcome, interruption: &Interruption) {
         let timeout = async {
             interruption.wait().await;
@@ -131,14 +134,15 @@ impl PrinterThread {
     }
 }
 
-/// Cancellation of the job, by a signal or by a failure to print.
+/// A flag that cancels the job. It is set by a signal or by a failure to print.
 #[derive(Clone)]
 struct Interruption {
     interrupted: watch::Sender<bool>,
 }
 
 impl Interruption {
-    /// Handles signals from now on. The second one exits without cleanup. Must be called within a tokio runtime.
+    /// Spawns a task that handles signals. The first signal interrupts the job, and the second exits the process
+    /// without cleanup. Must be called within a tokio runtime.
     fn on_signals() -> Self {
         let interruption = Self { interrupted: watch::Sender::new(false) };
         let own = interruption.clone();
@@ -146,7 +150,8 @@ impl Interruption {
             let Ok(mut signals) = Signals::new(&client::not_ignored(&INTERRUPTING)) else { return };
             signals.next().await;
             own.interrupt();
-            // A terminal that closes sends several hangups, and nobody is impatient.
+            // A terminal that is closing sends SIGHUP several times. Do not treat the repeats as a request to skip the
+            // cleanup.
             while signals.next().await == Signal::HUP {}
             std::process::exit(1);
         });
@@ -158,7 +163,7 @@ impl Interruption {
         !self.interrupted.send_replace(true)
     }
 
-    /// Waits for the interruption.
+    /// Waits until the job is interrupted.
     fn wait(&self) -> impl Future<Output = ()> + use<> {
         let mut interrupted = self.interrupted.subscribe();
         async move {

@@ -1,8 +1,10 @@
-//! Prints a job in the format that the user chose.
+//! Prints the events and results of a `lictor exec` job in the selected output format.
 //!
-//! By default, standard output has the nodes' output and the steps in the format of Consul's command, which scripts
-//! parse. The progress, the summary and hints go to standard error. If standard error is redirected, a job that uses
-//! only Consul's options reports only unresponsive nodes there. With `-verbose`, these notes are lines of a log.
+//! By default, the nodes' output and the job's steps go to standard output. They use Consul's format, because scripts
+//! parse it. The progress bar, the summary and hints go to standard error.
+//!
+//! If standard error is redirected and the job uses no Lictor-specific options, standard error lists only the
+//! unresponsive nodes. With `-verbose`, the notes on standard error are formatted as log lines.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -18,45 +20,45 @@ use super::{results, summary};
 use crate::line::one_line;
 use crate::{explain, hint};
 
-/// Refresh interval of the progress bar.
+/// The refresh interval of the progress bar.
 const TICK: Duration = Duration::from_millis(120);
-/// Limit of node names in the progress bar.
+/// The maximum number of node names in the progress bar.
 const NAMES: usize = 8;
 
-/// The beginning of the coordinator's error for a job without targets.
+/// The prefix of the error message that the coordinator returns if a job has no target nodes.
 const NO_TARGET: &str = "no live node";
 
-/// Output format.
-enum Form {
+/// The output format.
+enum OutputFormat {
     /// Consul's format, printed while the job runs.
     Text { lines: Lines, ended_lines: BTreeSet<String>, colours: bool },
-    /// `-json`: one object for each event.
+    /// The format of `-json`, which prints one JSON object for each event.
     Events(EventWriter),
-    /// `-format=json`: one document at the end.
+    /// The format of `-format=json`, which prints one JSON document when the job ends.
     Document,
-    /// `-group`: each distinct result at the end.
+    /// The format of `-group`, which prints each distinct result when the job ends.
     Groups,
-    /// `-dry-run`: the names of the targets.
+    /// The format of `-dry-run`, which prints the names of the target nodes.
     Targets,
 }
 
-/// Printer of a job's events.
+/// Prints a job's events and results.
 pub(super) struct Printer {
-    form: Form,
+    form: OutputFormat,
     verbose: bool,
     /// Whether to print the summary and hints.
     summarizes: bool,
-    /// Whether standard output must equal that of Consul's command.
+    /// Whether standard output must match the output of `consul exec` exactly.
     mimics_consul: bool,
     /// The value of `-service`.
     service: String,
     progress: Option<Progress>,
     record: Record,
-    /// Notes about the nodes that did not respond, for a job without a summary.
+    /// Notes about the nodes that did not respond. These notes are used if the job has no summary.
     unresponsive: Vec<String>,
 }
 
-/// Progress bar on a terminal.
+/// The progress bar that is shown on a terminal.
 struct Progress {
     bar: ProgressBar,
     expected: usize,
@@ -67,17 +69,21 @@ struct Progress {
 impl Printer {
     pub(super) fn new(args: &Args) -> Self {
         let plain = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-        let (seen, is_terminal) = (io::stdout().is_terminal(), io::stderr().is_terminal());
+        let (stdout_is_terminal, is_terminal) = (io::stdout().is_terminal(), io::stderr().is_terminal());
         let form = if args.json {
-            Form::Events(EventWriter::default())
+            OutputFormat::Events(EventWriter::default())
         } else if args.format.is_json() {
-            Form::Document
+            OutputFormat::Document
         } else if args.dry_run {
-            Form::Targets
+            OutputFormat::Targets
         } else if args.group {
-            Form::Groups
+            OutputFormat::Groups
         } else {
-            Form::Text { lines: Lines::default(), ended_lines: BTreeSet::new(), colours: seen && !plain }
+            OutputFormat::Text {
+                lines: Lines::default(),
+                ended_lines: BTreeSet::new(),
+                colours: stdout_is_terminal && !plain,
+            }
         };
         Self {
             form,
@@ -85,7 +91,7 @@ impl Printer {
             summarizes: is_terminal || args.dry_run || args.wants_summary(),
             mimics_consul: !args.wants_summary(),
             service: args.service.clone(),
-            progress: (seen && is_terminal && !args.json && !args.dry_run).then(Progress::new),
+            progress: (stdout_is_terminal && is_terminal && !args.json && !args.dry_run).then(Progress::new),
             record: Record::default(),
             unresponsive: Vec::new(),
         }
@@ -94,25 +100,26 @@ impl Printer {
     /// Prints an event.
     ///
     /// # Errors
-    /// If standard output cannot be written, perhaps because nobody reads it.
+    /// Fails if standard output cannot be written, for example because the pipe is closed.
     pub(super) fn print(&mut self, event: &CoordinatorEvent) -> io::Result<()> {
         let mut out = Vec::new();
         self.record.handle_event(event);
         match &mut self.form {
-            Form::Events(writer) => {
+            OutputFormat::Events(writer) => {
                 for value in writer.write(event) {
                     let _ = writeln!(out, "{value}");
                 }
             }
-            Form::Text { lines, ended_lines, colours } => {
-                let mut page = Page { out: &mut out, lines, ended_lines, colours: *colours, verbose: self.verbose };
+            OutputFormat::Text { lines, ended_lines, colours } => {
+                let mut page =
+                    TextFormatter { out: &mut out, lines, ended_lines, colours: *colours, verbose: self.verbose };
                 page.print(event);
                 if !self.mimics_consul {
                     // Omit the empty line that Consul prints after the output.
                     ended_lines.clear();
                 }
             }
-            Form::Document | Form::Groups | Form::Targets => {
+            OutputFormat::Document | OutputFormat::Groups | OutputFormat::Targets => {
                 if let CoordinatorEvent::Wrote { node, output } = event {
                     self.record.keep_output(node, output);
                 }
@@ -134,7 +141,7 @@ impl Printer {
     /// Prints the job's results and its summary.
     ///
     /// # Errors
-    /// As above.
+    /// Fails if standard output cannot be written.
     pub(super) fn finish(&mut self, outcome: Outcome) -> io::Result<()> {
         if let Some(progress) = self.progress.take() {
             progress.bar.finish_and_clear();
@@ -143,23 +150,23 @@ impl Printer {
             explain::failure(error);
         }
         let out = match self.form {
-            Form::Events(_) => return write_out(format!("{}\n", outcome_json(outcome)).as_bytes(), &[]),
-            Form::Document => {
+            OutputFormat::Events(_) => return write_out(format!("{}\n", outcome_json(outcome)).as_bytes(), &[]),
+            OutputFormat::Document => {
                 return write_out(format!("{:#}\n", results::document(&self.record, outcome)).as_bytes(), &[]);
             }
-            Form::Groups => results::groups(&self.record),
-            Form::Targets => results::targets(&self.record),
-            Form::Text { .. } => Vec::new(),
+            OutputFormat::Groups => results::groups(&self.record),
+            OutputFormat::Targets => results::targets(&self.record),
+            OutputFormat::Text { .. } => Vec::new(),
         };
         if !self.summarizes {
             let is_reported = self.verbose || outcome == Outcome::Unsuccessful;
             let notes = if is_reported { std::mem::take(&mut self.unresponsive) } else { Vec::new() };
-            return write_out(&out, &self.marked(notes));
+            return write_out(&out, &self.format_notes(notes));
         }
         let has_finished = matches!(outcome, Outcome::Success | Outcome::Unsuccessful);
         let lines = match self.form {
             _ if !has_finished && self.record.results.is_empty() => summary::skipped_nodes(&self.record),
-            Form::Targets => summary::of_dry_run(&self.record),
+            OutputFormat::Targets => summary::of_dry_run(&self.record),
             _ => summary::of_job(&self.record),
         };
         write_out(&out, &lines)?;
@@ -169,16 +176,16 @@ impl Printer {
         Ok(())
     }
 
-    /// Returns the lines for standard error.
+    /// Returns the lines to print on standard error for `event`.
     fn notes(&self, event: &CoordinatorEvent) -> Vec<String> {
         match event {
-            _ if matches!(self.form, Form::Events(_)) => Vec::new(),
+            _ if matches!(self.form, OutputFormat::Events(_)) => Vec::new(),
             CoordinatorEvent::Failed(why) => vec![why.clone()],
             CoordinatorEvent::LeftBehind(why) => vec![format!(
                 "Failed to remove the job's data (it will be deleted when the job's session expires): {why}"
             )],
             CoordinatorEvent::Expected { nodes, certain } if self.verbose => {
-                self.marked(vec![expected_nodes(nodes, *certain)])
+                self.format_notes(vec![expected_nodes(nodes, *certain)])
             }
             CoordinatorEvent::Stopped { node } if self.verbose || self.summarizes => {
                 let cause = match self.record.results.get(node).map(|result| result.status) {
@@ -186,21 +193,24 @@ impl Printer {
                     Some(NodeStatus::Unfinished) | None => "the agent did not respond",
                     Some(_) => "the command failed",
                 };
-                self.marked(vec![format!("not starting any more nodes, because {cause} on node {node}")])
+                self.format_notes(vec![format!(
+                    "not starting the command on any more nodes, because {cause} on node {node}"
+                )])
             }
-            // Only a job that the agent rejected has no run time. For a program that fails to start, the redirected
-            // output must equal Consul's, which has no reason.
+            // Report the reason only if the agent rejected the job. That is the only case in which the result has no
+            // run time. If the program itself failed to start, omit the reason, because redirected output must match
+            // Consul's.
             CoordinatorEvent::Reported(result)
                 if !self.summarizes && result.status == NodeStatus::CouldNotStart && result.took.is_none() =>
             {
-                self.marked(vec![format!("{}: {}", result.node, describe(result))])
+                self.format_notes(vec![format!("{}: {}", result.node, describe(result))])
             }
             _ => Vec::new(),
         }
     }
 
-    /// Marks notes as such.
-    fn marked(&self, notes: Vec<String>) -> Vec<String> {
+    /// Prefixes each note with `!`. With `-verbose`, formats each note as a log line instead.
+    fn format_notes(&self, notes: Vec<String>) -> Vec<String> {
         match self.verbose {
             true => notes.into_iter().map(|note| log_line(&note)).collect(),
             false => notes.into_iter().map(|note| format!("! {note}")).collect(),
@@ -208,17 +218,17 @@ impl Printer {
     }
 }
 
-/// Formatter of lines for standard output.
-struct Page<'p> {
+/// Formats events as lines of standard output, in Consul's format.
+struct TextFormatter<'p> {
     out: &'p mut Vec<u8>,
     lines: &'p mut Lines,
-    /// Nodes whose last line ended with a newline.
+    /// The nodes whose output so far ends with a newline.
     ended_lines: &'p mut BTreeSet<String>,
     colours: bool,
     verbose: bool,
 }
 
-impl Page<'_> {
+impl TextFormatter<'_> {
     fn print(&mut self, event: &CoordinatorEvent) {
         match event {
             CoordinatorEvent::Bound { node, datacenter } if self.verbose => {
@@ -233,15 +243,15 @@ impl Page<'_> {
             }
             CoordinatorEvent::Acknowledged(node) if self.verbose => self.say_for(node, "acknowledged", Colour::None),
             CoordinatorEvent::Heartbeat(node) => {
-                // The rest of the line may take a while.
+                // Flush the partial line, because the rest may not arrive soon.
                 self.finish_line(node);
                 if self.verbose {
                     self.say_for(node, "heartbeat received", Colour::None);
                 }
             }
             CoordinatorEvent::Wrote { node, output } => {
-                let front = self.front(node);
-                self.lines.push(node, output, |text| line(self.out, &front, text));
+                let line_prefix = self.line_prefix(node);
+                self.lines.push(node, output, |text| line(self.out, &line_prefix, text));
                 match output.ends_with(b"\n") {
                     true => self.ended_lines.insert(node.clone()),
                     false => self.ended_lines.remove(node),
@@ -251,7 +261,7 @@ impl Page<'_> {
                 self.finish_line(node);
                 if self.ended_lines.remove(node) {
                     // Consul's command prints an empty line for the newline at the end of the output.
-                    line(self.out, &self.front(node), b"");
+                    line(self.out, &self.line_prefix(node), b"");
                 }
                 let colour = if *code == 0 { Colour::Green } else { Colour::Red };
                 self.say_for(node, &format!("finished with exit code {code}"), colour);
@@ -272,12 +282,12 @@ impl Page<'_> {
 
     fn finish_line(&mut self, node: &str) {
         if let Some(text) = self.lines.finish(node) {
-            line(self.out, &self.front(node), &text);
+            line(self.out, &self.line_prefix(node), &text);
         }
     }
 
-    /// Returns the prefix of a node's lines.
-    fn front(&self, node: &str) -> String {
+    /// Returns the prefix for a node's output lines.
+    fn line_prefix(&self, node: &str) -> String {
         format!("    {}: ", coloured(&one_line(node), Colour::Cyan, self.colours))
     }
 
@@ -290,8 +300,8 @@ impl Page<'_> {
     }
 }
 
-fn line(out: &mut Vec<u8>, front: &str, text: &[u8]) {
-    out.extend_from_slice(front.as_bytes());
+fn line(out: &mut Vec<u8>, line_prefix: &str, text: &[u8]) {
+    out.extend_from_slice(line_prefix.as_bytes());
     out.extend_from_slice(text);
     out.push(b'\n');
 }
@@ -354,7 +364,8 @@ fn expected_nodes(nodes: &[String], certain: bool) -> String {
     format!("{} live node(s) match{sure}: {}", nodes.len(), nodes.join(", "))
 }
 
-/// Returns the nodes that did not respond as expected, and with `verbose` those that take no part.
+/// Returns notes about the nodes that did not respond or did not start the command. With `verbose`, the notes also list
+/// the nodes where remote execution is disabled.
 fn unresponsive_nodes(summary: &Summary, verbose: bool) -> Vec<String> {
     let mut notes = Vec::new();
     let disabled = if verbose { &summary.disabled[..] } else { &[] };
@@ -371,21 +382,21 @@ fn unresponsive_nodes(summary: &Summary, verbose: bool) -> Vec<String> {
     notes
 }
 
-/// Lists the first few names.
+/// Joins the first `NAMES` names, followed by the number of omitted names.
 fn shortened(names: &[&str]) -> String {
     let more = names.len().saturating_sub(NAMES);
     let listed = names[..names.len() - more].join(", ");
     if more == 0 { listed } else { format!("{listed} and {more} more") }
 }
 
-/// Formats a line as in the agent's log.
+/// Formats a note like a line of the agent's log.
 fn log_line(note: &str) -> String {
     let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let now = now.trim_end_matches('Z').replace('T', " ").replace('-', "/");
     format!("{now} [INFO] exec: {note}")
 }
 
-/// Prints output and notes. Only a failure to print the output is an error.
+/// Writes `out` to standard output and `notes` to standard error. Errors on standard error are ignored.
 fn write_out(out: &[u8], notes: &[String]) -> io::Result<()> {
     let mut stdout = io::stdout().lock();
     let written = if out.is_empty() { Ok(()) } else { stdout.write_all(out).and_then(|()| stdout.flush()) };
@@ -406,7 +417,8 @@ mod tests {
     fn page(verbose: bool, colours: bool, event: &[CoordinatorEvent]) -> String {
         let (mut out, mut lines, mut ended_lines) = (Vec::new(), Lines::default(), BTreeSet::new());
         for event in event {
-            Page { out: &mut out, lines: &mut lines, ended_lines: &mut ended_lines, colours, verbose }.print(event);
+            TextFormatter { out: &mut out, lines: &mut lines, ended_lines: &mut ended_lines, colours, verbose }
+                .print(event);
         }
         String::from_utf8(out).unwrap()
     }
@@ -416,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn output_equals_that_of_consuls_command() {
+    fn output_matches_consul_exec() {
         let session = SessionId::parse("adf4238a-882b-9ddc-4a9d-5b6758e4159e").unwrap();
         let took = Duration::from_millis(1234);
         let event = [
@@ -452,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn colours_are_for_terminals() {
+    fn colours_are_printed_when_enabled() {
         let event = [CoordinatorEvent::Ended { node: "n".into(), code: 1 }];
         assert_eq!(page(false, true, &event), "==> \x1b[31mn: finished with exit code 1\x1b[0m\n");
     }

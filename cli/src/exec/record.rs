@@ -1,4 +1,5 @@
-//! The record of a job: what is needed to report on the job after it has ended.
+//! Collects a job's results and output in a record. The record is the source for the summary and for any output that is
+//! printed after the job ends.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,15 +7,15 @@ use std::time::Duration;
 use lictor_core::exec::coordinator::{CoordinatorEvent, NodeResult, NodeStatus, Skipped};
 use lictor_core::id::SessionId;
 
-/// Limit of the output that is kept for one node.
+/// The maximum size of the output that is kept for one node.
 const NODE_OUTPUT_BYTES: usize = 4 << 20;
-/// Limit of the output that is kept for all nodes together.
+/// The maximum size of the output that is kept for all nodes together.
 const TOTAL_OUTPUT_BYTES: usize = 256 << 20;
 
-/// The record of a job. It is also valid for a job that failed or was interrupted.
+/// The results of a job so far. The record is valid even if the job failed or was interrupted.
 #[derive(Debug, Default)]
 pub(super) struct Record {
-    /// The job's ID, once its session exists.
+    /// The job's ID, or `None` until the job's session has been created.
     pub(super) id: Option<SessionId>,
     /// The nodes that are expected to run the command, if they are known.
     pub(super) targets: Option<Vec<String>>,
@@ -23,7 +24,7 @@ pub(super) struct Record {
     pub(super) skipped: Vec<Skipped>,
     /// The reason why the job could not be run.
     pub(super) error: Option<String>,
-    /// The duration of a job that has finished.
+    /// The duration of the job, or `None` if the job has not finished.
     pub(super) took: Option<Duration>,
     outputs: BTreeMap<String, Output>,
     output_bytes: usize,
@@ -46,7 +47,8 @@ impl Record {
             CoordinatorEvent::Skipped(skipped) => self.skipped.push(skipped.clone()),
             CoordinatorEvent::Acknowledged(node) => {
                 let mut result = NodeResult::new(node, NodeStatus::Unfinished);
-                // The default reason blames the agent, but this result remains only if the job itself ends early.
+                // Clear the default reason, which blames the agent. This placeholder result is reported only if the job
+                // itself ends early.
                 result.reason.clear();
                 self.results.insert(node.clone(), result);
             }
@@ -84,7 +86,7 @@ impl Record {
         self.outputs.get(node).unwrap_or(&EMPTY)
     }
 
-    /// Returns the results other than success.
+    /// Returns the results of the nodes that did not succeed.
     pub(super) fn failures(&self) -> impl Iterator<Item = &NodeResult> {
         self.results.values().filter(|result| result.status != NodeStatus::Succeeded)
     }
@@ -95,7 +97,7 @@ impl Record {
     }
 }
 
-/// Describes a result for people, without the node's name.
+/// Returns a human-readable description of a result, without the node's name.
 pub(super) fn describe(result: &NodeResult) -> String {
     let status = match (result.status, result.code) {
         (NodeStatus::Failed, Some(code)) => format!("exit code {code}"),
@@ -104,7 +106,7 @@ pub(super) fn describe(result: &NodeResult) -> String {
     if result.reason.is_empty() { status } else { format!("{status}: {}", result.reason) }
 }
 
-/// Collects the values that have the same key. The groups are in the order of their first values.
+/// Groups values by key. The groups are ordered by the first occurrence of their key.
 pub(super) fn grouped<K: Ord, V>(pairs: impl IntoIterator<Item = (K, V)>) -> Vec<(K, Vec<V>)> {
     let mut groups: BTreeMap<K, (usize, Vec<V>)> = BTreeMap::new();
     for (position, (key, value)) in pairs.into_iter().enumerate() {
@@ -117,7 +119,7 @@ pub(super) fn grouped<K: Ord, V>(pairs: impl IntoIterator<Item = (K, V)>) -> Vec
 
 #[cfg(test)]
 impl Record {
-    /// Returns the record of an interrupted job in which each node wrote an output and exited with a code.
+    /// Builds the record of an interrupted job from `(node, output, exit code)` tuples.
     pub(super) fn of(nodes: &[(&str, &str, i32)]) -> Self {
         let mut record = Self::default();
         for &(node, output, code) in nodes {

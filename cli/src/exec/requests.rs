@@ -25,11 +25,12 @@ use serde_json::json;
 
 use crate::client;
 
-/// Timeout for an agent's response, in addition to the time for which the request may block. Nothing else reveals a
-/// machine without power or a stopped agent. It is longer than agents wait for a leader.
+/// The timeout for an agent's response. It is longer than an agent's own timeout for finding a leader. A blocking
+/// request adds its wait time to this timeout. Without a timeout, a powered-off machine or a stopped agent would go
+/// undetected.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A filter expression that shows whether an agent evaluates filters.
+/// A filter expression that matches no node, used to test whether an agent evaluates filters.
 const MATCHES_NO_NODE: &str = "Node == \"\"";
 
 /// Sends a call to an agent.
@@ -38,7 +39,7 @@ pub(super) async fn send(client: &Client, call: Call) -> Answer {
 }
 
 async fn send_within(client: &Client, call: Call, timeout: Duration) -> Answer {
-    let limit = may_block(&call.request).saturating_add(timeout);
+    let limit = max_blocking_time(&call.request).saturating_add(timeout);
     // Each call names its own datacenter and consistency mode.
     let client = client.clone().with_datacenter(call.datacenter.unwrap_or_default()).with_stale_reads(false);
     let Some(response) = client.timeout(limit, exchange(&client, &call.request)).await else {
@@ -52,8 +53,8 @@ async fn send_within(client: &Client, call: Call, timeout: Duration) -> Answer {
         .map_err(|error| RequestError { text: error.to_string(), is_transient: error.is_transient() })
 }
 
-/// Returns the time for which an agent may block this request.
-fn may_block(request: &Request) -> Duration {
+/// Returns how long an agent may block this request.
+fn max_blocking_time(request: &Request) -> Duration {
     let wait = match request {
         Request::Exec(exec::Request::Collect { wait, .. }) => *wait,
         _ => request.read_options().and_then(|read| read.wait),
@@ -61,7 +62,7 @@ fn may_block(request: &Request) -> Duration {
     wait.unwrap_or_default()
 }
 
-/// Makes a request. The response has only the fields that the coordinator reads.
+/// Sends the HTTP equivalent of `request`. The response contains only the fields that the coordinator reads.
 async fn exchange(client: &Client, request: &Request) -> Result<Response, Error> {
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     Ok(match request {
@@ -95,7 +96,8 @@ async fn exchange(client: &Client, request: &Request) -> Result<Response, Error>
             Response::SessionCreated(session_id(&id)?)
         }
         Request::Session(session::Request::Renew { id }) => {
-            // The untyped request reports an ended session as an error with the agent's message.
+            // Use the untyped request, because it reports an ended session as an error that contains the agent's
+            // message.
             client.request(Method::PUT, format!("session/renew/{id}")).send().await?.ok()?;
             Response::Renewed(Arc::new(renewed(session_id(id)?)))
         }
@@ -132,8 +134,8 @@ fn no_equivalent(request: &Request) -> Error {
 
 /// Lists the nodes or service instances that match the request's metadata and a filter expression.
 ///
-/// Old Consul agents ignore both parameters and return everything. That is an error here, because the job would run on
-/// nodes that the user has excluded.
+/// Old Consul agents ignore the metadata and the filter, and return everything. This function fails in that case,
+/// because the job would otherwise run on nodes that the user has excluded.
 async fn select(client: &Client, request: &Request, expression: &str) -> Result<Response, Error> {
     let unsupported = |option| {
         Error::Invalid(format!("the agent or its servers do not support {option}: upgrade them, or use -node"))
@@ -180,7 +182,7 @@ async fn query<T, U>(query: Query<T>, read: &ReadOptions, convert: impl FnOnce(T
     Ok(Read { meta, value: convert(found.value) })
 }
 
-/// Makes a request to the inbox for a job's output.
+/// Sends a request that opens, reads or closes a job's inbox. The inbox is where the agent collects the job's output.
 async fn output(client: &Client, request: &exec::Request) -> Result<Response, Error> {
     let http =
         |method| client.request(method, format!("exec/output/{}", request.session())).param("prefix", request.prefix());
@@ -280,7 +282,7 @@ fn entry(entry: types::Entry) -> Arc<Entry> {
     })
 }
 
-/// Makes a renewed session of which only the ID is known.
+/// Builds a placeholder for a renewed session. Only its ID is meaningful.
 fn renewed(id: SessionId) -> Session {
     Session {
         id,
@@ -308,7 +310,7 @@ mod tests {
 
     use super::*;
 
-    /// A stopped agent still accepts connections.
+    /// A stopped agent still accepts connections, so only a timeout detects it.
     #[tokio::test]
     async fn unresponsive_agent_times_out() {
         let agent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -326,21 +328,21 @@ mod tests {
         let wait = Some(Duration::from_secs(30));
         let read = ReadOptions { index: Index(7), wait, consistency: Consistency::Default };
         let keys = kv::Request::Keys { prefix: "x".into(), separator: Bytes::new(), read };
-        assert_eq!(may_block(&keys.into()), Duration::from_secs(30));
+        assert_eq!(max_blocking_time(&keys.into()), Duration::from_secs(30));
         let session = SessionId::parse("adf4238a-882b-9ddc-4a9d-5b6758e4159e").unwrap();
         let (prefix, progress) = ("p".to_owned(), BTreeMap::new());
         let collect = exec::Request::Collect { prefix, session, progress, wait };
-        assert_eq!(may_block(&collect.into()), Duration::from_secs(30));
-        assert_eq!(may_block(&agent::Request::AgentInfo.into()), Duration::ZERO);
+        assert_eq!(max_blocking_time(&collect.into()), Duration::from_secs(30));
+        assert_eq!(max_blocking_time(&agent::Request::AgentInfo.into()), Duration::ZERO);
     }
 
-    /// An agent that records the request and gives a fixed response.
-    struct Fixed {
+    /// A mock transport that records the request and returns a fixed response.
+    struct MockTransport {
         response: Value,
         seen: Arc<Mutex<String>>,
     }
 
-    impl Transport for Fixed {
+    impl Transport for MockTransport {
         fn send(&self, request: hyper::Request<Bytes>) -> BoxFuture<'_, Result<hyper::Response<Body>, TransportError>> {
             let body = String::from_utf8_lossy(request.body());
             *self.seen.lock().unwrap() = format!("{} {} {body}", request.method(), request.uri());
@@ -360,10 +362,11 @@ mod tests {
         }
     }
 
-    /// Returns the HTTP request for `request`, and the result of `response`.
+    /// Sends `request` to a mock that replies with `response`. Returns the HTTP request as text, and the converted
+    /// response.
     fn exchanged(request: Request, response: Value) -> (String, Option<Response>) {
         let seen = Arc::default();
-        let client = Client::with_transport(Fixed { response, seen: Arc::clone(&seen) });
+        let client = Client::with_transport(MockTransport { response, seen: Arc::clone(&seen) });
         let answer = futures_util::FutureExt::now_or_never(send(&client, Call::new(request))).unwrap();
         (seen.lock().unwrap().clone(), answer.ok())
     }
@@ -373,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_equal_those_of_consuls_command() {
+    fn requests_match_consul_exec() {
         let wait = Some(Duration::from_secs(2));
         let read = ReadOptions { index: Index(7), wait, consistency: Consistency::Stale };
         let keys = kv::Request::Keys { prefix: "_rexec/x/".into(), separator: Bytes::new(), read };

@@ -1,4 +1,4 @@
-//! The formats that are printed once, after the job: `-group`, `-format=json` and the targets of `-dry-run`.
+//! The output formats that are printed once, after the job has ended: `-group`, `-format=json` and `-dry-run`.
 
 use std::io::Write as _;
 use std::time::Duration;
@@ -10,12 +10,13 @@ use serde_json::{Value, json};
 use super::record::{Record, describe, grouped};
 use crate::line::one_line;
 
-/// Returns the names of the targets, one on each line.
+/// Formats the names of the target nodes, one per line.
 pub(super) fn targets(record: &Record) -> Vec<u8> {
     record.targets.iter().flatten().flat_map(|node| format!("{}\n", one_line(node)).into_bytes()).collect()
 }
 
-/// Returns each distinct result and output once, under the names of its nodes.
+/// Groups the nodes that have the same result and output. Formats each group as its node names, followed by the shared
+/// result and output.
 pub(super) fn groups(record: &Record) -> Vec<u8> {
     let keyed = record.results.values().map(|result| {
         let output = record.output(&result.node);

@@ -1,13 +1,14 @@
-//! The summary of a job for people, and hints about the next step.
+//! Builds the human-readable summary of a job, and hints about what to do next.
 
 use lictor_core::exec::coordinator::SkipReason;
 
 use super::record::{Record, describe, grouped};
 
-/// Limit of the node names in a hint.
+/// The maximum number of node names in a hint.
 const HINT_NODES: usize = 20;
 
-/// Returns the counts of succeeded, failed and skipped nodes, followed by the names of the failed and skipped ones.
+/// Returns the number of nodes that succeeded, failed or were skipped, followed by the names of the failed and skipped
+/// nodes.
 pub(super) fn of_job(record: &Record) -> Vec<String> {
     let (succeeded, failed, skipped) = (record.succeeded(), record.failures().count(), record.skipped.len());
     let mut lines = vec![format!("{succeeded} succeeded, {failed} failed, {skipped} skipped")];
@@ -33,7 +34,7 @@ fn by_reason<'a>(label: &str, nodes: impl Iterator<Item = (String, &'a str)>) ->
     grouped(nodes).into_iter().map(|(reason, nodes)| format!("  {label:<7}  {}: {reason}", nodes.join(", "))).collect()
 }
 
-/// Returns hints for a job that has finished or has no targets. `service` is the value of `-service`.
+/// Returns hints for a job that has finished, or for a job without target nodes. `service` is the value of `-service`.
 pub(super) fn hints(record: &Record, service: &str) -> Vec<String> {
     let has_no_target = record.results.is_empty() && record.targets.as_ref().is_none_or(Vec::is_empty);
     let is_disabled = record.skipped.iter().any(|skipped| skipped.reason == SkipReason::Disabled);
@@ -42,8 +43,8 @@ pub(super) fn hints(record: &Record, service: &str) -> Vec<String> {
     let hints = [
         (
             has_no_target && is_disabled,
-            "no agent takes part in remote execution. Set disable_remote_exec = false in the agents' configuration \
-             and restart them.",
+            "no agent has remote execution enabled. Set disable_remote_exec = false in the agents' configuration and \
+             restart them.",
         ),
         (
             has_no_target && record.skipped.is_empty(),
@@ -52,19 +53,21 @@ pub(super) fn hints(record: &Record, service: &str) -> Vec<String> {
         ),
         (
             is_name || (has_no_target && !service.is_empty()),
-            "-service is an unanchored pattern for service IDs. To match a service's name exactly, use -service-name.",
+            "-service is a regular expression that matches any part of a service ID. To match a service's name \
+             exactly, use -service-name.",
         ),
     ];
     let applicable = hints.into_iter().filter(|(applies, _)| *applies).map(|(_, hint)| hint.to_owned());
     applicable.chain(retry_hint(record)).collect()
 }
 
-/// Returns the option that selects the nodes on which the command still has to succeed.
+/// Returns a hint on how to retry the job. The hint contains a `-node` option that selects the nodes where the command
+/// has not succeeded yet.
 fn retry_hint(record: &Record) -> Option<String> {
     let not_started = record.skipped.iter().filter(|skipped| skipped.reason == SkipReason::RolloutStopped);
     let nodes: Vec<&String> =
         record.failures().map(|result| &result.node).chain(not_started.map(|skipped| &skipped.node)).collect();
-    // Users paste the hint into a shell, and other agents choose their own names.
+    // Allow only shell-safe names: users paste the hint into a shell, and node names are untrusted.
     let is_plain = |node: &&String| node.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
     if record.succeeded() == 0 || !(1..=HINT_NODES).contains(&nodes.len()) || !nodes.iter().all(is_plain) {
         return None;
@@ -94,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn job_without_targets_gets_the_cause() {
+    fn hints_explain_a_job_without_targets() {
         let mut record = Record::default();
         assert!(matches!(&hints(&record, "")[..], [hint] if hint.starts_with("no node matches")));
         assert!(hints(&record, "^web$")[1].contains("-service-name"));

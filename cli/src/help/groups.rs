@@ -1,6 +1,6 @@
-//! The top-level commands, grouped by task.
+//! The top-level commands, grouped by task for the help text.
 
-/// Titles of the groups, each with its commands in the order in which they are listed.
+/// The title of each group, with its commands in display order.
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Run an agent", &["agent", "dev", "validate", "configtest", "reload", "leave"]),
     ("Inspect a cluster", &["status", "members", "info", "monitor", "rtt"]),
@@ -10,5 +10,5 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Secure a cluster", &["acl", "login", "logout", "tls", "keygen", "keyring"]),
 ];
 
-/// Title of the commands that are in no group.
+/// The title for commands that belong to no group.
 pub(super) const OTHERS: &str = "Other commands";

@@ -30,7 +30,7 @@ pub(crate) struct Args {
 pub(super) fn run(args: Args) -> Result<(), CommandError> {
     let given = only_argument(args.key)?;
     let key = normalized(&given);
-    // In a script, `app/$NAME/` with an empty variable would delete all of `app/`.
+    // If a script passes `app/$NAME/` and the variable is empty, the normalized prefix would delete all of `app/`.
     if args.recurse && key != given {
         return Err(CommandError::error(format!(
             "Did not delete prefix {given}: it contains an empty, \".\" or \"..\" path segment. To delete the \
@@ -44,7 +44,7 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
         return Err(CommandError("Must specify -modify-index with -cas!".to_owned()));
     }
     if !args.cas && args.modify_index != 0 {
-        // Consul prints this and continues, and scripts may rely on that.
+        // Consul prints this message and continues, and scripts may rely on that behavior.
         say!("Cannot specify -modify-index without -cas!");
     }
     if args.cas && args.recurse {
@@ -87,13 +87,19 @@ fn delete_and_purge(client: &Client, keys: &Selection, cas: Option<u64>) -> Resu
         say!("Deleted {keys} if it existed, but found no history to purge. {why}");
     } else {
         say!("Success! Deleted {keys} and purged its history");
-        hint::hint("The servers' logs and snapshots, and your backups, may still hold the values. Replace any secret.");
+        hint::hint(
+            "The servers' logs and snapshots, and your backups, may still hold the values. Rotate any secrets that \
+             the values contained.",
+        );
     }
     Ok(())
 }
 
-/// Lists the first level of keys with a prefix, because the agent does not report whether a deletion found anything.
-/// Returns `None` if the keys cannot be listed. Fails only without a leader, for which the deletion would wait again.
+/// Lists the first level of keys under `prefix`. This runs before a deletion, because the agent does not report whether
+/// a deletion matched any key.
+///
+/// Returns `None` if the keys cannot be listed. However, returns an error if the cluster has no leader. Otherwise the
+/// deletion would wait for a leader a second time.
 fn keys_before(client: &Client, prefix: &str) -> Result<Option<Vec<String>>, Error> {
     match client.call(|api| api.kv().keys(prefix, "/")) {
         Err(error) if error.text() == lictor_core::api::Error::NoLeader.to_string() => Err(error),
@@ -101,7 +107,7 @@ fn keys_before(client: &Client, prefix: &str) -> Result<Option<Vec<String>>, Err
     }
 }
 
-/// Returns the reason if a deletion matches none of the `keys`.
+/// Returns an explanation if deleting `key` would remove none of `keys`.
 fn why_nothing(key: &str, is_recursive: bool, keys: &[String]) -> Option<String> {
     if is_recursive {
         return keys.is_empty().then(|| format!("no key has the prefix {key:?}."));

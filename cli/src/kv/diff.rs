@@ -13,7 +13,7 @@ use crate::format::Format;
 use crate::line::one_line;
 use crate::{flags, hint};
 
-/// The time after which the comparison of two values settles for a diff that is correct but not minimal.
+/// The timeout of the diff algorithm. After the timeout, the algorithm returns a diff that is correct but not minimal.
 const DIFF_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints how a key, or all keys with a prefix, differ between two indexes
@@ -60,7 +60,10 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
         if keys.lacks_versions(&client) {
             keys.hint_no_versions();
         } else {
-            hint::hint(format_args!("The {keys} is the same at the indexes {} and {}.", diff.from, diff.to));
+            hint::hint(format_args!(
+                "The {keys} has the same content at index {} and at index {}.",
+                diff.from, diff.to
+            ));
         }
     }
     Ok(())
@@ -95,7 +98,7 @@ fn write_changes(text: &mut String, before: Option<&Entry>, after: Option<&Entry
     // `diff_lines` would also end a line at a lone carriage return.
     let [old_lines, new_lines] = [old_text, new_text].map(|text| text.split_inclusive('\n').collect::<Vec<_>>());
     let lines = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_slices(&old_lines, &new_lines);
-    // Most values have no final newline, so it is worth a remark only if one side has it.
+    // Most values have no trailing newline, so mark its absence only if the two sides differ in that respect.
     let marks_end = before.is_some() && after.is_some() && old_text.ends_with('\n') != new_text.ends_with('\n');
     for hunk in lines.unified_diff().iter_hunks() {
         let _ = writeln!(text, "{}", hunk.header());

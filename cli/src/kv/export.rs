@@ -31,12 +31,12 @@ pub(crate) struct Args {
     prefix: Vec<String>,
 }
 
-/// How the listing of an export ended.
+/// How an export's key listing ended.
 enum Ending {
     /// The last page was written.
     Complete,
-    /// The previous page announced more keys, but none of them can be read any more.
-    CutShort,
+    /// The previous page indicated that more keys follow, but those keys are gone or no longer readable.
+    Truncated,
 }
 
 pub(super) fn run(args: Args) -> Result<(), CommandError> {
@@ -45,7 +45,7 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     let mut out = Output { writer: BufWriter::new(io::stdout().lock()), entries: 0 };
     match export(&client, &prefix, &mut out) {
         Ok(Ending::Complete) => Ok(()),
-        Ok(Ending::CutShort) => Err(CommandError::error(format!(
+        Ok(Ending::Truncated) => Err(CommandError::error(format!(
             "The export is incomplete after {} keys: the remaining keys were deleted, or the token can no longer read them. \
              Check the token's permissions, and run the export again.",
             out.entries
@@ -55,9 +55,10 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
         Err(client::Error::Output(error)) => {
             Err(CommandError::error(format!("Cannot write to standard output: {error}")))
         }
-        Err(error) if out.entries > 0 => {
-            Err(failed(format_args!("{error}; the export is incomplete after {} keys, so run it again", out.entries)))
-        }
+        Err(error) if out.entries > 0 => Err(failed(format_args!(
+            "{error}; the export is incomplete after {} keys, so run the export again",
+            out.entries
+        ))),
         Err(error) => Err(failed(error)),
     }
 }
@@ -66,7 +67,7 @@ fn failed(error: impl Display) -> CommandError {
     CommandError(format!("Error querying Lictor agent: {error}"))
 }
 
-/// Writes the entries with `prefix` page by page, and warns of what the export does not capture.
+/// Writes the entries under `prefix` page by page, and warns about any data that the export does not preserve.
 fn export(client: &Client, prefix: &str, out: &mut Output<impl Write>) -> Result<Ending, client::Error> {
     let mut page = client.call(|api| first_page(api, prefix))?;
     let (started, mut ended) = (page.store_index, page.store_index);
@@ -79,7 +80,7 @@ fn export(client: &Client, prefix: &str, out: &mut Output<impl Write>) -> Result
         let Some(next) = page.next else { break };
         page = client.call(|api| api.kv().list_page(prefix, MAX_PAGE_KEYS).starting_after(Some(next)))?;
         if page.items.is_empty() {
-            return Ok(Ending::CutShort);
+            return Ok(Ending::Truncated);
         }
         if page.store_index != started {
             ended = page.store_index;
@@ -98,7 +99,7 @@ fn export(client: &Client, prefix: &str, out: &mut Output<impl Write>) -> Result
              not restore these bytes. `lictor snapshot save` keeps them."
         );
     }
-    // With -stale, a later page may come from a server that is behind.
+    // The index can also decrease. With `-stale`, a later page may come from a server that is lagging.
     if ended < started || ended > started && client.call(|api| has_changed(api, prefix, started))? {
         complain!(
             "Warning: keys with the prefix {prefix:?} or the token's permissions changed during the export, so it may lack keys \
@@ -108,12 +109,12 @@ fn export(client: &Client, prefix: &str, out: &mut Output<impl Write>) -> Result
     Ok(Ending::Complete)
 }
 
-/// Reads the first page. If the agent or its servers do not support paging, the page has all entries.
+/// Reads the first page. If the agent or its servers do not support paging, this page contains all entries.
 async fn first_page(api: &api_client::Client, prefix: &str) -> api_client::Result<Page<EntryWithTtl>> {
-    // An agent that ignores the limit sends its whole listing, so the smaller listing of keys is used to find out.
+    // Probe for paging support with a listing of keys only. That response is small even if the agent ignores the limit.
     match api.kv().keys_page(prefix, "/", 1).await {
         Ok(_) => api.kv().list_page(prefix, MAX_PAGE_KEYS).await,
-        // A new agent responds with 503 if its servers are older.
+        // If the agent supports paging but its servers do not, the agent responds with status 503.
         Err(
             api_client::Error::Unsupported(_)
             | api_client::Error::Status { status: StatusCode::SERVICE_UNAVAILABLE, .. },
@@ -125,7 +126,7 @@ async fn first_page(api: &api_client::Client, prefix: &str) -> api_client::Resul
     }
 }
 
-/// Returns whether a key with `prefix` was written or deleted after `index`. It pages through the keys without their values.
+/// Returns whether a key with `prefix` was written or deleted after `index`. Reads only the keys, not their values.
 async fn has_changed(api: &api_client::Client, prefix: &str, index: u64) -> api_client::Result<bool> {
     let mut next = None;
     loop {
@@ -137,7 +138,7 @@ async fn has_changed(api: &api_client::Client, prefix: &str, index: u64) -> api_
     }
 }
 
-/// A JSON array, indented by tabs, that is written one entry at a time. An unfinished array is not valid JSON, so that
+/// A writer that emits a tab-indented JSON array one entry at a time. An unfinished array is not valid JSON, so
 /// `lictor kv import` rejects an incomplete export.
 struct Output<W> {
     writer: W,
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_laid_out_with_tabs() {
+    fn entries_are_indented_with_tabs() {
         let entry = |key| format!("\t{{\n\t\t\"key\": \"{key}\",\n\t\t\"flags\": 7,\n\t\t\"value\": \"MQ==\"\n\t}}");
         assert_eq!(exported(&["a", "\"\n"]), format!("[\n{},\n{}\n]\n", entry("a"), entry("\\\"\\n")));
         assert_eq!(exported(&[]), "[]\n");

@@ -48,14 +48,14 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     if key.is_empty() && !args.keys && !args.recurse {
         return Err(CommandError::error("Missing KEY argument"));
     }
-    let form = Form { base64: args.base64, detailed: args.detailed, recurse: args.recurse };
+    let form = PrintOptions { base64: args.base64, detailed: args.detailed, recurse: args.recurse };
     let client = Client::new(args.client).map_err(failed)?;
     let unread = |error: client::Error| failed(error.without_text());
     let printed = if let Some(index) = args.at {
         let keys = Selection { name: key, is_prefix: args.keys || args.recurse };
         let entries = entries_at(&client, &keys, index)?;
         if args.keys {
-            let names = folded(&entries, &keys.name, &args.separator);
+            let names = keys_up_to_separator(&entries, &keys.name, &args.separator);
             print_as(&args.format, &names, || print_keys(&names))
         } else if args.recurse {
             print_as(&args.format, &entries, || print_entries(&entries, form))
@@ -82,20 +82,21 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     })
 }
 
-/// Reads the entries at an index. Fails if a single key did not exist then.
+/// Reads the entries as they were at `index`. Fails if `keys` selects a single key that did not exist at that index.
 fn entries_at(client: &Client, keys: &Selection, index: u64) -> Result<Vec<Entry>, CommandError> {
     let entries = client.call(|api| keys.history(api).at(index)).map_err(keys.failure("Cannot read"))?;
     if entries.is_empty() {
         if !keys.is_prefix {
             return Err(CommandError::error(format!("The {keys} did not exist at index {index}")));
         }
-        hint::hint(format_args!("No key that you may read had the {keys} at index {index}."));
+        hint::hint(format_args!("At index {index}, no key that your token can read had the {keys}."));
     }
     Ok(entries)
 }
 
-/// Returns the keys of sorted entries, each cut after the first `separator` that follows `prefix`.
-fn folded(entries: &[Entry], prefix: &str, separator: &str) -> Vec<String> {
+/// Truncates each key at the first `separator` after `prefix`, keeping the separator. Returns the distinct results.
+/// `entries` must be sorted.
+fn keys_up_to_separator(entries: &[Entry], prefix: &str, separator: &str) -> Vec<String> {
     let cut = |entry: &Entry| match entry.key.strip_prefix(prefix).and_then(|rest| rest.split_once(separator)) {
         Some((name, _)) if !separator.is_empty() => format!("{prefix}{name}{separator}"),
         _ => entry.key.clone(),
@@ -105,7 +106,7 @@ fn folded(entries: &[Entry], prefix: &str, separator: &str) -> Vec<String> {
     keys
 }
 
-/// Prints `value` as JSON, or else calls `pretty`, whose output need not be text.
+/// Prints `value` as JSON if that format is selected. Otherwise calls `pretty`, which may write binary data.
 fn print_as(format: &Format, value: &impl serde::Serialize, pretty: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     if !format.is_json() {
         return pretty();
@@ -114,7 +115,7 @@ fn print_as(format: &Format, value: &impl serde::Serialize, pretty: impl FnOnce(
     Ok(())
 }
 
-/// Makes the error for a key that does not exist, with a hint if there are keys below it.
+/// Builds the error for a missing key. Also prints a hint if other keys exist under that key.
 fn not_found(client: &Client, key: &str) -> CommandError {
     if hint::is_shown()
         && let Some(folder) = client.call(|api| api.kv().keys(key, "/")).ok().and_then(|keys| folder(key, &keys))
@@ -133,15 +134,15 @@ fn print_keys(keys: &[String]) -> io::Result<()> {
     keys.iter().try_for_each(|key| writeln!(out, "{}", one_line(key)))
 }
 
-/// Form in which entries are printed.
+/// Options that control how entries are printed.
 #[derive(Clone, Copy, Debug)]
-struct Form {
+struct PrintOptions {
     base64: bool,
     detailed: bool,
     recurse: bool,
 }
 
-fn print_entries(entries: &[Entry], form: Form) -> io::Result<()> {
+fn print_entries(entries: &[Entry], form: PrintOptions) -> io::Result<()> {
     let mut out = io::stdout().lock();
     let escapes = out.is_terminal() && !form.base64;
     for (n, entry) in entries.iter().enumerate() {
@@ -163,7 +164,8 @@ fn print_entries(entries: &[Entry], form: Form) -> io::Result<()> {
     out.flush()
 }
 
-/// Returns the entry with the control characters and the invalid UTF-8 of its value escaped.
+/// Returns a copy of the entry that is safe to print on a terminal. Control characters and invalid UTF-8 in the value
+/// are escaped.
 fn for_terminal(entry: &Entry) -> Entry {
     let escape =
         |chunk: std::str::Utf8Chunk<'_>| format!("{}{}", printable(chunk.valid()), chunk.invalid().escape_ascii());
@@ -190,7 +192,7 @@ fn write_detailed(out: &mut impl Write, entry: &Entry, base64: bool) -> io::Resu
     writeln!(out)
 }
 
-/// Returns the value as it is printed.
+/// Returns the bytes to print for the entry's value.
 fn value(entry: &Entry, base64: bool) -> Vec<u8> {
     if base64 { STANDARD.encode(&entry.value).into_bytes() } else { entry.value.to_vec() }
 }
@@ -215,19 +217,19 @@ mod tests {
     }
 
     #[test]
-    fn values_are_decoded_unless_base64_is_wanted() {
+    fn values_are_decoded_unless_base64_is_requested() {
         let entry = from_value(json!({ "Value": "YQ==" })).unwrap();
         assert_eq!((value(&entry, false), value(&entry, true)), (b"a".to_vec(), b"YQ==".to_vec()));
     }
 
     #[test]
-    fn values_do_not_control_a_terminal() {
+    fn control_characters_are_escaped_for_terminals() {
         let entry = from_value(json!({ "Value": STANDARD.encode(b"a\n\x1b[2J\x9b") })).unwrap();
         assert_eq!(for_terminal(&entry).value, "a\n\\x1b[2J\\x9b");
     }
 
     #[test]
-    fn a_value_of_null_is_empty() {
+    fn null_value_is_empty() {
         assert_eq!(value(&from_value(json!({ "Value": null })).unwrap(), false), b"");
         assert_eq!(value(&from_value(json!({ "Value": null })).unwrap(), true), b"");
     }

@@ -34,7 +34,7 @@ pub(crate) struct Args {
     /// Discard the earlier versions and keep the current value.
     #[arg(long)]
     purge: bool,
-    /// List the prefixes with history, and their bounds.
+    /// List the prefixes that have history enabled, with their bounds.
     #[arg(long, help_heading = SETTINGS)]
     list: bool,
     /// Keep history for the prefix, or change its bounds. Bounds that are not given stay as they are.
@@ -43,13 +43,14 @@ pub(crate) struct Args {
     /// Stop keeping history for the prefix, and discard its earlier versions.
     #[arg(long, help_heading = SETTINGS)]
     disable: bool,
-    /// With -enable, the number of versions for each key, including the current version. The default is 20.
+    /// With -enable, the maximum number of versions to keep for each key, including the current version. The default
+    /// is 20.
     #[arg(long, value_name = "number", value_parser = flags::number::<u32>, help_heading = SETTINGS)]
     max_versions: Option<u32>,
     /// With -enable, how long a version is kept after it was replaced. The default is 720h.
     #[arg(long, value_name = "duration", value_parser = age, help_heading = SETTINGS)]
     max_age: Option<Duration>,
-    /// With -enable, the size of all earlier versions under the prefix. The default is 67108864 (64 MiB).
+    /// With -enable, the maximum total size of the earlier versions under the prefix. The default is 67108864 (64 MiB).
     #[arg(long, value_name = "bytes", value_parser = bytes, help_heading = SETTINGS)]
     max_bytes: Option<u64>,
     /// Key or prefix. The prefix / stands for all keys.
@@ -79,7 +80,7 @@ impl Args {
         } else if self.limit.is_some() && actions > 0 {
             "The option -limit applies only to a list of versions: remove it"
         } else if self.recurse && is_about_settings {
-            "History is always enabled for a prefix: remove -recurse"
+            "History is enabled and disabled per prefix, so -recurse does not apply: remove it"
         } else if self.list && !self.key.is_empty() {
             "The option -list takes no argument: remove the argument, or remove -list to list versions"
         } else {
@@ -116,14 +117,18 @@ fn list_prefixes(client: &Client, format: &Format) -> Result<(), CommandError> {
     let prefixes = prefixes(client).map_err(failed)?;
     format.print(prefixes.as_slice(), prefix_table);
     if prefixes.is_empty() {
-        hint::hint("No prefix that you may read has history. To enable it, run \"lictor kv history -enable PREFIX\".");
+        hint::hint(
+            "History is not enabled for any prefix that your token can read. To enable it, run \"lictor kv history \
+             -enable PREFIX\".",
+        );
     }
     Ok(())
 }
 
 fn enable(client: &Client, keys: &Selection, args: &Args) -> Result<(), CommandError> {
     let failed = keys.failure("Did not enable history for");
-    // The agent replaces all bounds, and a bound that fell back to its default could discard versions.
+    // Resend the current bounds, because the agent replaces all bounds at once. An omitted bound would be reset to its
+    // default, which could discard versions.
     let current = prefixes(client).map_err(&failed)?.into_iter().find(|known| known.prefix == keys.name);
     let current = current.as_ref();
     let mut request = client.api().history().enable(&keys.name);
@@ -137,7 +142,7 @@ fn enable(client: &Client, keys: &Selection, args: &Args) -> Result<(), CommandE
         request = request.max_bytes(bytes);
     }
     client.call(|_| request).map_err(&failed)?;
-    let done = if current.is_some() { "Updated the bounds of history" } else { "Enabled history" };
+    let done = if current.is_some() { "Updated the history retention limits" } else { "Enabled history" };
     args.format.print(&json!({ "Prefix": keys.name, "Enabled": true }), |_| format!("Success! {done} for {keys}\n"));
     Ok(())
 }
@@ -213,18 +218,18 @@ fn version_table(history: &KeyHistory) -> String {
     table_of(["Index", "Time", "AccessorID", "Key", "Value"], history.versions.iter().map(row))
 }
 
-/// Removes the fraction of a second from a time in UTC.
+/// Removes the fractional seconds from a UTC timestamp.
 fn whole_seconds(time: &str) -> String {
     time.split_once('.').filter(|_| time.ends_with('Z')).map_or_else(|| time.to_owned(), |(head, _)| format!("{head}Z"))
 }
 
-/// Returns the preview of an entry's value, with the holder of its lock.
+/// Returns a preview of an entry's value, followed by the session that holds its lock, if any.
 fn describe(entry: &Entry) -> String {
     let lock = entry.session.as_ref().map(|session| format!(" (locked by session {session})"));
     preview(&entry.value) + &lock.unwrap_or_default()
 }
 
-/// Returns the beginning of a value in quotes, or the size of a value that is not text.
+/// Returns the beginning of a value in quotes. If the value is not text, returns its size instead.
 fn preview(value: &[u8]) -> String {
     let Ok(text) = std::str::from_utf8(value) else { return format!("(binary, {} bytes)", value.len()) };
     match text.char_indices().nth(PREVIEW_CHARS) {

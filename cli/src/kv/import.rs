@@ -10,8 +10,8 @@ use super::{CommandError, normalized, put};
 use crate::client::{self, Client};
 use crate::hint;
 
-/// Most bytes of an export.
-const LONGEST: u64 = 1 << 30;
+/// The maximum size of the imported data, in bytes.
+const MAX_INPUT_BYTES: u64 = 1 << 30;
 
 /// Imports entries that were exported with lictor kv export
 #[derive(Debug, clap::Args)]
@@ -34,7 +34,7 @@ pub(crate) struct Args {
 pub(super) fn run(args: Args) -> Result<(), CommandError> {
     let number = args.data.len();
     let data = match <[OsString; 1]>::try_from(args.data) {
-        Ok([data]) => put::value(data, LONGEST)?,
+        Ok([data]) => put::value(data, MAX_INPUT_BYTES)?,
         Err(_) if number == 0 => return Err(CommandError::error("Missing DATA argument")),
         Err(_) => return Err(CommandError::error(format!("Too many arguments (expected 1, got {number})"))),
     };
@@ -56,12 +56,13 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Stores an entry under exactly this key. A key such as `a//b` cannot be named in a URL, so it needs a transaction.
+/// Stores an entry without normalizing its key. A key such as `a//b` cannot be expressed in a URL, so it is written
+/// with a transaction.
 fn store(client: &Client, key: &str, flags: u64, value: &[u8]) -> Result<(), client::Error> {
     if normalized(key) == key {
         return client.call(|api| api.kv().put(key, value).flags(flags)).map(drop);
     }
-    // The untyped request reports a rollback as an error with the agent's response.
+    // Use the untyped request, because it reports a rollback as an error that contains the agent's response.
     let request = client.api().request(Method::PUT, "txn").json(&[Op::set(key, value).flags(flags)]);
     client.call(|_| async { request.send().await?.ok() }).map(drop)
 }

@@ -1,4 +1,4 @@
-//! `lictor kv`: the key-value store on the command line.
+//! The `lictor kv` command, whose subcommands read and write the key-value store.
 
 mod delete;
 mod diff;
@@ -55,25 +55,26 @@ pub(crate) fn run(args: Args) -> ExitCode {
     error::status(done)
 }
 
-/// Returns `key` with a final slash if any of the `keys` is below it.
+/// Returns `key` with a trailing slash, provided that this is a prefix of at least one key in `keys`.
 fn folder(key: &str, keys: &[String]) -> Option<String> {
     let folder = format!("{}/", key.trim_end_matches('/'));
     keys.iter().any(|other| other.starts_with(&folder)).then_some(folder)
 }
 
-/// Tells a person that a listing is empty.
+/// Prints a hint if a listing is empty.
 fn hint_if_empty<T>(found: &[T], prefix: &str) {
     if found.is_empty() {
         hint::hint(format_args!("No key that you may read has the prefix {prefix:?}."));
     }
 }
 
-/// Returns the only key argument, [`normalized`].
+/// Returns the single key argument in [`normalized`] form.
 fn only_key(args: Vec<String>) -> Result<String, CommandError> {
     only_argument(args).map(|key| normalized(&key))
 }
 
-/// Returns the only argument without a leading slash; empty if there is none.
+/// Returns the single argument without its leading slash, or an empty string if there is no argument. Fails if there is
+/// more than one.
 fn only_argument(args: Vec<String>) -> Result<String, CommandError> {
     let number = args.len();
     match <[String; 1]>::try_from(args) {
@@ -88,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_normalized_as_the_agent_redirects_them() {
+    fn keys_are_normalized_like_agent_redirects() {
         for (name, key) in [
             ("/app/", "app/"),
             ("/", ""),
@@ -102,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn one_key_is_taken_without_its_leading_slash() {
+    fn single_key_is_accepted_without_its_leading_slash() {
         let key = |args: &[&str]| only_key(args.iter().map(ToString::to_string).collect());
         assert_eq!(key(&["/a/b"]).unwrap(), "a/b");
         assert_eq!(key(&[]).unwrap(), "");

@@ -13,8 +13,9 @@ use super::CommandError;
 use crate::client::{Client, Error, Options, go_file_reason};
 use crate::{flags, hint};
 
-/// Most bytes of a value that is read. Agents take far shorter ones only, and say so.
-const LONGEST: u64 = 64 << 20;
+/// The maximum number of bytes that the command reads for a value. Agents enforce a much lower limit and report their
+/// own error.
+const MAX_INPUT_BYTES: u64 = 64 << 20;
 
 /// Stores a value under a key
 #[derive(Debug, clap::Args)]
@@ -50,7 +51,8 @@ pub(crate) struct Args {
     /// Session ID for -acquire and -release.
     #[arg(long, value_name = "id", default_value = "")]
     session: String,
-    /// Delete the key after this time, such as 30s or 24h, plus a margin of 5 %. Without -ttl the key does not expire, even if it had a TTL.
+    /// Delete the key after this time, such as 30s or 24h, plus a margin of 5 %. Without -ttl, the key does not expire,
+    /// even if it previously had a TTL.
     #[arg(long, value_name = "duration", value_parser = parse_ttl)]
     ttl: Option<Duration>,
     /// Key, followed by its value, @file, or - for standard input.
@@ -102,7 +104,7 @@ pub(super) fn run(mut args: Args) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Decodes base64, which may be broken into lines.
+/// Decodes base64, ignoring line breaks and other whitespace.
 fn decoded(data: &[u8]) -> Result<Vec<u8>, CommandError> {
     let invalid = |why: String| CommandError::error(format!("Cannot base 64 decode data: {why}"));
     let mut text = lictor_core::text_file::decode(data).map_err(invalid)?;
@@ -110,7 +112,7 @@ fn decoded(data: &[u8]) -> Result<Vec<u8>, CommandError> {
     STANDARD.decode(text).map_err(|error| invalid(error.to_string()))
 }
 
-/// Returns the key and the value for the given data.
+/// Parses the positional arguments into a key and a value.
 fn key_and_value(args: Vec<OsString>) -> Result<(String, Vec<u8>), CommandError> {
     let number = args.len();
     let mut args = args.into_iter();
@@ -120,10 +122,11 @@ fn key_and_value(args: Vec<OsString>) -> Result<(String, Vec<u8>), CommandError>
         _ => return Err(CommandError::error(format!("Too many arguments (expected 1 or 2, got {number})"))),
     };
     let key = key.into_string().map_err(|key| CommandError::error(format!("The key {key:?} is not valid UTF-8")))?;
-    Ok((key, value(data, LONGEST)?))
+    Ok((key, value(data, MAX_INPUT_BYTES)?))
 }
 
-/// Returns the bytes that an argument stands for: those of a file or of standard input may be up to `limit`.
+/// Resolves an argument to bytes: `@FILE` reads a file, `-` reads standard input, and any other value is used as is.
+/// Fails if the file or standard input exceeds `limit` bytes.
 pub(crate) fn value(data: OsString, limit: u64) -> Result<Vec<u8>, CommandError> {
     if data == "-" {
         return lictor_runtime::read_all(io::stdin().lock(), limit)
@@ -165,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_and_at_most_one_value_are_taken() {
+    fn arguments_are_a_key_and_at_most_one_value() {
         assert_eq!(words(&[]).unwrap_err().0, "Error! Missing KEY argument");
         assert_eq!(words(&["a", "b", "c"]).unwrap_err().0, "Error! Too many arguments (expected 1 or 2, got 3)");
     }

@@ -1,4 +1,4 @@
-//! `lictor kv rollback`: returns keys to the state that they had at an index.
+//! `lictor kv rollback`: restores keys to their state at an earlier index.
 
 use std::fmt::Write as _;
 
@@ -12,7 +12,7 @@ use crate::format::Format;
 use crate::line::one_line;
 use crate::{flags, hint};
 
-/// Returns a key, or all keys with a prefix, to the state at an index
+/// Restores a key, or all keys with a prefix, to the state at an earlier index
 #[derive(Debug, clap::Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Args {
@@ -80,11 +80,13 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
 
 fn unknown_outcome(keys: &Selection, error: &client::Error) -> CommandError {
     CommandError::error(format!(
-        "The rollback of {keys} was not confirmed: {error}\nTo see whether it took effect, repeat it with -dry-run."
+        "The rollback of {keys} was not confirmed: {error}\nTo see whether the rollback took effect, run the same \
+         command with -dry-run."
     ))
 }
 
-/// Prints the reverse of the changes since the target index. Fails if the agent would refuse the rollback as too large.
+/// Prints the changes that the rollback would make. These are the reverse of the changes since the target index. Fails
+/// if the agent would reject the rollback as too large.
 fn dry_run(client: &Client, keys: &Selection, mut changes: KeyDiff, format: &Format) -> Result<(), CommandError> {
     std::mem::swap(&mut changes.from, &mut changes.to);
     for difference in &mut changes.differences {
@@ -96,8 +98,9 @@ fn dry_run(client: &Client, keys: &Selection, mut changes: KeyDiff, format: &For
     let bytes = key_bytes + written.clone().map(|entry| entry.value.len()).sum::<usize>();
     if count > MAX_ROLLBACK_KEYS || bytes > MAX_ROLLBACK_BYTES {
         return Err(CommandError::error(format!(
-            "Cannot roll back {keys}: it would change {count} keys and write {bytes} bytes, but the limits are \
-             {MAX_ROLLBACK_KEYS} keys and {MAX_ROLLBACK_BYTES} bytes. Roll back longer prefixes one at a time"
+            "Cannot roll back {keys}: the rollback would change {count} keys and write {bytes} bytes, but the limits \
+             are {MAX_ROLLBACK_KEYS} keys and {MAX_ROLLBACK_BYTES} bytes. Split the prefix into sub-prefixes, and \
+             roll back each one separately"
         )));
     }
     let written = written.count();
@@ -117,12 +120,13 @@ fn dry_run(client: &Client, keys: &Selection, mut changes: KeyDiff, format: &For
     Ok(())
 }
 
-/// Returns a warning for each changed key that a session currently holds.
+/// Returns a warning for each changed key that is currently locked by a session.
 fn held_locks(changes: &KeyDiff) -> String {
     let mut text = String::new();
     for difference in &changes.differences {
         let Some(session) = difference.before.as_ref().and_then(|entry| entry.session.as_ref()) else { continue };
-        let effect = if difference.after.is_some() { "replaces its value" } else { "deletes it, which ends the lock" };
+        let effect =
+            if difference.after.is_some() { "replaces its value" } else { "deletes the key, which releases the lock" };
         let key = one_line(&difference.key);
         let _ = writeln!(text, "Warning: {key} is locked by session {session}. The rollback {effect}.");
     }

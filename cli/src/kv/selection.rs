@@ -1,4 +1,5 @@
-//! The key or prefix that a history command names.
+//! The key or prefix argument of the `kv` subcommands that work with history. This module also has the errors and hints
+//! that these subcommands share.
 
 use std::fmt;
 
@@ -17,7 +18,7 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    /// Reads the argument of a command that changes nothing. Without an argument, a prefix selects all keys.
+    /// Parses the argument of a read-only command. If `is_prefix` is set, a missing argument selects all keys.
     pub(super) fn to_read(args: Vec<String>, is_prefix: bool) -> Result<Self, CommandError> {
         let name = only_key(args)?;
         if name.is_empty() && !is_prefix {
@@ -26,8 +27,8 @@ impl Selection {
         Ok(Self { name, is_prefix })
     }
 
-    /// Reads the argument of a command that changes data. Rejects the prefixes that an empty shell variable produces, because
-    /// they select more keys than intended.
+    /// Parses the argument of a command that changes data. Rejects a prefix that is empty or not normalized, such as
+    /// `a//b`. Such a prefix may come from an empty shell variable, and would select more keys than intended.
     pub(super) fn to_change(args: Vec<String>, is_prefix: bool) -> Result<Self, CommandError> {
         if is_prefix && args.iter().all(String::is_empty) {
             return Err(CommandError::error("Missing PREFIX argument. To select all keys, use /"));
@@ -48,7 +49,8 @@ impl Selection {
         if self.is_prefix { api.history().tree(&self.name) } else { api.history().key(&self.name) }
     }
 
-    /// Returns a function that words the failure of a request. `what` precedes the name, as in "Did not roll back".
+    /// Returns a function that formats the error of a failed request. `what` is the start of the message, such as "Did
+    /// not roll back".
     pub(super) fn failure<'a>(&'a self, what: &'a str) -> impl Fn(Error) -> CommandError + 'a {
         move |error| {
             let next_step = match &error {
@@ -65,19 +67,21 @@ impl Selection {
         }
     }
 
-    /// Returns whether the keys have no versions. Sends no request and returns false if hints are not shown.
+    /// Returns whether the keys have no versions. If hints are disabled, returns `false` without sending a request.
     pub(super) fn lacks_versions(&self, client: &Client) -> bool {
         hint::is_shown()
             && client.call(|api| self.history(api).versions(Some(1))).is_ok_and(|history| history.versions.is_empty())
     }
 
-    /// Returns the reason if a purge would find no versions, so that the command does not claim to have removed a value.
+    /// Returns an explanation if there are no versions to purge. Without this check, the command would falsely claim
+    /// that it has removed a value.
     pub(super) fn why_nothing_to_purge(&self, client: &Client) -> Result<Option<&'static str>, Error> {
         Ok(match client.call(|api| self.history(api).versions(Some(1))) {
             Ok(history) if !history.versions.is_empty() => None,
-            Ok(_) if self.is_prefix => Some("No key with this prefix has a retained change."),
+            Ok(_) if self.is_prefix => Some("The history contains no changes to keys with this prefix."),
             Ok(_) => Some("The key has no versions. To select the keys with this prefix, use -recurse."),
-            // A prefix may still contain longer prefixes with history.
+            // History is not enabled for this selection. If the selection is a prefix, a longer prefix under it may
+            // still have history.
             Err(Error::Status { status, .. }) if status.as_u16() == 409 => {
                 (!self.is_prefix).then_some("History is not enabled for the key.")
             }
@@ -85,10 +89,10 @@ impl Selection {
         })
     }
 
-    /// Tells a person that the selection matched no version.
+    /// Prints a hint that the selection has no versions.
     pub(super) fn hint_no_versions(&self) {
         if self.is_prefix {
-            hint::hint(format_args!("No key that you may read under {self} has a retained change."));
+            hint::hint(format_args!("The history of {self} contains no changes to keys that your token can read."));
         } else {
             hint::hint(format_args!("The {self} has no versions. To select the keys with this prefix, use -recurse."));
         }

@@ -9,9 +9,9 @@ use crate::line::one_line;
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Prints the TTL that the last write gave a key, and the earliest time at which the key expires.\n\
-                  The key is normally deleted later than that, with a delay of 5 % of its TTL.\n\
-                  Prints \"none\" if the key does not expire. To set a TTL, use lictor kv put -ttl."
+    long_about = "Prints the TTL that the last write gave a key, and the earliest time at which the key expires.\nThe key is \
+         normally deleted after an additional 5 % of its TTL, which allows for clock drift.\nPrints \"none\" if the \
+         key does not expire. To set a TTL, use lictor kv put -ttl."
 )]
 pub(crate) struct Args {
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `lictor lock`: runs a command while a lock, or a slot of a semaphore, is held.
+//! `lictor lock`: runs a command while holding a lock or a slot of a semaphore.
 
 use std::future::pending;
 use std::io;
@@ -20,16 +20,18 @@ use crate::lock_client::{self, Terms};
 use crate::signals::{Signals, stop_this_process};
 use crate::{flags, help, hint};
 
-/// Time between SIGTERM and SIGKILL for the command.
+/// The time between sending SIGTERM and SIGKILL to the command.
 const GRACE: Duration = Duration::from_secs(5);
-/// Time for the next holder to acquire the lock before its key is removed. The key then stays, and its `LockIndex`,
-/// which distinguishes the holders, continues instead of starting anew.
+/// The delay between releasing the lock and deleting its key. If another client acquires the lock during this delay,
+/// the key is kept. Keeping the key means that its `LockIndex` continues to increase instead of being reset. The
+/// `LockIndex` distinguishes successive holders.
 const TAKEOVER: Duration = Duration::from_millis(50);
-/// Signals that are handled: those that end the command, those that are passed on to it, and SIGTSTP, which stops both
-/// processes.
+/// The signals that `lictor lock` handles. SIGINT and SIGTERM terminate the command. SIGTSTP stops both the command and
+/// this process. The other signals are forwarded to the command.
 const HANDLED: [Signal; 8] =
     [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2, Signal::WINCH, Signal::TSTP];
-/// Exit status for a command that failed or was stopped because the lock was lost, with `-child-exit-code`.
+/// The exit status that reports a failed command when `-child-exit-code` is set. It is also used if the command was
+/// terminated because the lock was lost.
 const CHILD_FAILED: u8 = 2;
 
 /// Runs a command while holding a lock
@@ -89,16 +91,16 @@ pub(crate) struct Args {
     prefix_command: Vec<String>,
 }
 
-/// Validated options.
+/// The validated options of `lictor lock`.
 struct LockPlan {
     client: Client,
     prefix: String,
-    /// Command line of the command, for messages.
+    /// The child's command line, for messages.
     command_line: String,
     program: Vec<String>,
     terms: Terms,
     limit: u64,
-    /// Maximum time to wait.
+    /// The maximum time to wait for the lock.
     timeout: Option<Duration>,
     pass_stdin: bool,
     child_exit_code: bool,
@@ -119,14 +121,18 @@ fn plan(args: Args) -> Result<LockPlan, CommandError> {
     };
     let mut words = args.prefix_command.into_iter().peekable();
     let prefix = words.next();
-    // The separator that other tools need between their own arguments and a command.
+    // Skip `--`, which other tools require between their own arguments and a command.
     words.next_if(|word| word == "--");
     let command: Vec<_> = words.collect();
     let Some(prefix) = prefix.filter(|_| !command.is_empty()) else {
         return Err(help::after("Key prefix and child command must be specified", &["lock"]));
     };
     if command[0].starts_with('-') {
-        hint::hint(format_args!("The command begins with {}. Options go before the prefix.", command[0]));
+        hint::hint(format_args!(
+            "The command to run begins with {}, which looks like an option. Options for \"lictor lock\" go before the \
+             prefix.",
+            command[0]
+        ));
     }
     let prefix = crate::kv::normalized(&prefix);
     let timeout = positive("try", &args.r#try)?;
@@ -134,7 +140,7 @@ fn plan(args: Args) -> Result<LockPlan, CommandError> {
         return Err(CommandError("Number for 'monitor-retry' must be >= 0".to_owned()));
     };
     let ttl = positive("ttl", &args.ttl)?.unwrap_or(Terms::default().ttl);
-    let lock_delay = args.lock_delay.map(|text| span("lock-delay", &text)).transpose()?;
+    let lock_delay = args.lock_delay.map(|text| parse_duration("lock-delay", &text)).transpose()?;
     let command_line = command.join(" ");
     let name = match args.name.is_empty() {
         true => format!("Consul lock for '{command_line}' at '{prefix}'"),
@@ -156,8 +162,8 @@ fn plan(args: Args) -> Result<LockPlan, CommandError> {
     })
 }
 
-/// Parses an option's duration; `None` if it is not positive.
-fn span(option: &str, text: &str) -> Result<Option<Duration>, CommandError> {
+/// Parses an option's duration. Returns `None` if the duration is not positive.
+fn parse_duration(option: &str, text: &str) -> Result<Option<Duration>, CommandError> {
     duration::parse_positive(text).ok_or_else(|| {
         CommandError(format!("Error parsing duration for '{option}' option: {}", duration::why_not(text)))
     })
@@ -168,7 +174,7 @@ fn positive(option: &str, text: &str) -> Result<Option<Duration>, CommandError> 
     if text.is_empty() {
         return Ok(None);
     }
-    match span(option, text)? {
+    match parse_duration(option, text)? {
         None => Err(CommandError(format!("Value for '{option}' option must be positive"))),
         given => Ok(given),
     }
@@ -244,7 +250,7 @@ impl LockPlan {
             return Err(CommandError("Shutdown triggered or timeout during lock acquisition".to_owned()));
         };
         let guard = Guard::of_this_program().map_err(|error| CommandError(format!("Lock setup failed: {error}")))?;
-        // Printed before any output of the command.
+        // Print this message before starting the command, so that it precedes the command's output.
         self.say(|| format!("Starting handler '{}'", self.command_line));
         if self.pass_stdin {
             self.say(|| "Stdin passed to handler process".to_owned());
@@ -267,26 +273,30 @@ impl LockPlan {
             Err(error) => return Err(failed("cleanup", error)),
         }
         if !succeeded && !self.child_exit_code {
-            hint::hint("The command failed, but the exit status is 0. With -child-exit-code, it would be 2.");
+            hint::hint(
+                "The child command failed, but \"lictor lock\" exits with status 0. To exit with status 2 in this \
+                 case, use -child-exit-code.",
+            );
         }
         Ok(if self.child_exit_code && !succeeded { CHILD_FAILED.into() } else { ExitCode::SUCCESS })
     }
 
-    /// Waits for the command to end, and ends it if the lock is lost or this program is to stop. Returns whether the
-    /// command succeeded. One that is stopped because the lock is lost has not, whatever it says.
+    /// Waits for the command to exit, and returns whether it succeeded. Terminates the command if the lock is lost or
+    /// if this process receives SIGINT or SIGTERM. If the lock is lost, the command counts as failed regardless of its
+    /// exit status.
     async fn watch(&self, held: &lock::Guard, mut child: Child, signals: &mut Signals) -> bool {
-        let mut was_told_to_end = false;
+        let mut got_fatal_signal = false;
         loop {
             tokio::select! {
                 biased;
                 ended = child.ended() => {
-                    if was_told_to_end {
-                        // Background jobs of a shell ignore SIGQUIT, and must not work on without the lock.
+                    if got_fatal_signal {
+                        // A shell's background jobs ignore SIGQUIT, but they must not keep running without the lock.
                         child.kill_group();
                     }
                     let failure = report_failure(ended);
                     if let Some(why) = &failure {
-                        // Consul prints the reason twice, once by itself.
+                        // Consul prints the reason twice, the second time without a prefix.
                         say!("{why}");
                     }
                     self.say(|| "Child terminated, releasing lock".to_owned());
@@ -309,21 +319,21 @@ impl LockPlan {
                     }
                     other => {
                         child.signal(other);
-                        // All but a new size of the terminal end a process that does not handle them.
-                        was_told_to_end |= other != Signal::WINCH;
+                        // By default, every forwarded signal except SIGWINCH terminates the process that receives it.
+                        got_fatal_signal |= other != Signal::WINCH;
                     }
                 },
             }
         }
     }
 
-    /// Ends the command with SIGTERM, then with SIGKILL. `meanwhile` keeps the lock until then. Returns whether the
-    /// command succeeded.
+    /// Terminates the command with SIGTERM, followed by SIGKILL after the grace period. During the grace period, this
+    /// method polls `meanwhile`, which keeps the lock held. Returns whether the command succeeded.
     async fn end(&self, child: &mut Child, meanwhile: impl Future<Output = ()>) -> bool {
         self.say(|| format!("Terminating child pid {}", child.id()));
         child.terminate();
         let timed_out = async {
-            // Losing the lock now changes nothing: the command is already ending.
+            // Losing the lock at this point has no effect, because the command is already being terminated.
             tokio::select! {
                 () = sleep(GRACE) => {}
                 () = async { meanwhile.await; pending().await } => {}
@@ -347,7 +357,7 @@ impl LockPlan {
     }
 }
 
-/// Waits for a signal that ends the program as long as there is no command.
+/// Waits for a termination signal. This function is used before the command has started.
 async fn stopped(signals: &mut Signals) {
     loop {
         match signals.next().await {
@@ -358,7 +368,7 @@ async fn stopped(signals: &mut Signals) {
     }
 }
 
-/// Prints and returns the reason if a command failed.
+/// If the command failed, prints the reason and returns it.
 fn report_failure(ended: io::Result<std::process::ExitStatus>) -> Option<String> {
     let why = match ended {
         Ok(status) if status.success() => return None,
@@ -369,7 +379,7 @@ fn report_failure(ended: io::Result<std::process::ExitStatus>) -> Option<String>
     Some(why)
 }
 
-/// Returns what the environment of the command tells about its lock.
+/// Returns the environment variables that give the command information about the lock.
 fn variables(sequencer: Option<&Sequencer>) -> Vec<(&'static str, String)> {
     let mut variables = vec![("CONSUL_LOCK_HELD", "true".to_owned())];
     if let Some(Sequencer { key, session, index, .. }) = sequencer {
@@ -401,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_requests_are_refused_without_a_call() {
+    fn invalid_options_are_rejected_without_a_request() {
         assert_eq!(refused(&["--n=0", "p", "true"]), "Lock holder limit must be positive");
         assert!(refused(&["p"]).starts_with("Key prefix and child command must be specified"));
         assert_eq!(

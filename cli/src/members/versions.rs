@@ -1,15 +1,15 @@
-//! `lictor members -versions`: which build each member runs, and what it speaks with the others.
+//! `lictor members -versions`: shows each member's build and the protocol versions that it supports.
 
 use api_client::types::Member;
 use lictor_core::config::{BUILD_TAG, GOSSIP_TAG, PROTOCOL_TAG};
 
-/// Titles of the table.
+/// The column titles of the table.
 pub(super) const TITLES: &[&str] = &["Node", "Version", "Protocol", "Gossip"];
 
-/// Build of a member that does not name its own, and what such a member speaks.
+/// The default build, protocol version and gossip version. They are assumed for a member that has no version tags.
 const EARLIEST: (&str, u16, u16) = ("0.1.0 or earlier", 7, 2);
 
-/// Build of a member, the newest protocol that it knows, and the version of its gossip.
+/// Returns a member's build, its newest supported protocol version and its gossip version.
 fn versions(member: &Member) -> (&str, u16, u16) {
     let number = |name, default| member.tag(name).parse().unwrap_or(default);
     let build = match member.tag(BUILD_TAG) {
@@ -19,13 +19,14 @@ fn versions(member: &Member) -> (&str, u16, u16) {
     (build, number(PROTOCOL_TAG, EARLIEST.1), number(GOSSIP_TAG, EARLIEST.2))
 }
 
-/// Returns the row of a member.
+/// Returns the table row for a member.
 pub(super) fn row(member: &Member) -> Vec<String> {
     let (build, protocol, gossip) = versions(member);
     vec![member.name.clone(), build.to_owned(), protocol.to_string(), gossip.to_string()]
 }
 
-/// Explains why the newest protocol that a member knows is not in force: it waits until all servers know it. `None` if it is in force.
+/// Explains why the newest protocol version is not active yet, or returns `None` if it is already active. The newest
+/// version is the highest one that any member supports. A version becomes active once all servers support it.
 pub(super) fn held_back(members: &[Member], in_force: u16) -> Option<String> {
     let newest =
         members.iter().filter(|member| member.status_name() != "left").map(|member| versions(member).1).max()?;
@@ -69,14 +70,14 @@ mod tests {
     }
 
     #[test]
-    fn member_without_versions_has_the_earliest() {
+    fn member_without_version_tags_gets_the_earliest_versions() {
         let (old, new) = (member("a", 1, "consul", None), member("b", 1, "node", Some("8")));
         assert_eq!(row(&old), ["a", "0.1.0 or earlier", "7", "2"]);
         assert_eq!(row(&new), ["b", "0.2.0 (1234567)", "8", "3"]);
     }
 
     #[test]
-    fn servers_that_hold_a_protocol_back_are_named() {
+    fn servers_that_block_a_protocol_upgrade_are_named() {
         let (new, old) = (member("s1", 1, "consul", Some("8")), member("s2", 1, "consul", None));
         let (failed, left) = (member("s3", 4, "consul", Some("8")), member("s4", 3, "consul", None));
         let client = member("c1", 1, "node", None);

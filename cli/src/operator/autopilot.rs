@@ -1,4 +1,4 @@
-//! `lictor operator autopilot`: autopilot settings and the health of the servers.
+//! `lictor operator autopilot`: displays and changes the autopilot settings, and displays the health of the servers.
 
 use std::fmt::Write as _;
 use std::process::ExitCode;
@@ -66,13 +66,13 @@ struct SetConfig {
     /// Remove dead servers once a replacement is available.
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     cleanup_dead_servers: Option<bool>,
-    /// Maximum time that a server can go without contact with the leader and still be healthy, such as 200ms.
+    /// Maximum time since a server's last contact with the leader, such as 200ms. Beyond this, the server is unhealthy.
     #[arg(long, value_name = "duration")]
     last_contact_threshold: Option<String>,
-    /// Maximum number of log entries by which a healthy server may trail the leader.
+    /// Maximum number of log entries that a healthy server may lag behind the leader.
     #[arg(long, value_name = "number")]
     max_trailing_logs: Option<u64>,
-    /// Minimum time for which a new server must be healthy before it becomes a voter, such as 10s.
+    /// How long a new server must be healthy before it becomes a voter, such as 10s.
     #[arg(long, value_name = "duration")]
     server_stabilization_time: Option<String>,
 }
@@ -137,7 +137,8 @@ fn set_config(args: SetConfig) -> Result<(), CommandError> {
     settings.last_contact_threshold = args.last_contact_threshold.unwrap_or(settings.last_contact_threshold);
     settings.max_trailing_logs = args.max_trailing_logs.unwrap_or(settings.max_trailing_logs);
     settings.server_stabilization_time = args.server_stabilization_time.unwrap_or(settings.server_stabilization_time);
-    // The check-and-set index prevents overwriting a concurrent change: it is the one that was read, or the user's.
+    // Use check-and-set, so that a concurrent change is not overwritten. Compare against the index that was just read,
+    // unless the user gave an index.
     if args.cas {
         settings.modify_index = args.modify_index;
     }
@@ -205,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_are_shown_one_a_line() {
+    fn settings_are_shown_one_per_line() {
         let settings = json!({
             "CleanupDeadServers": true, "LastContactThreshold": "200ms", "MaxTrailingLogs": 250,
             "ServerStabilizationTime": "10s", "RedundancyZoneTag": "", "DisableUpgradeMigration": false,

@@ -1,5 +1,5 @@
-//! `lictor operator raft`: raft peers, with the subcommands of later releases of Consul and the options of 0.7
-//! (`-list-peers`, `-remove-peer`).
+//! `lictor operator raft`: manages the raft peers. It supports both the subcommands of later Consul releases and the
+//! options of Consul 0.7 (`-list-peers`, `-remove-peer`).
 
 use std::process::ExitCode;
 
@@ -105,7 +105,7 @@ pub(super) fn run(args: Args) -> ExitCode {
                 done.map_err(|CommandError(why)| CommandError(format!("Operator \"raft\" subcommand failed: {why}"))),
             )
         }
-        // Consul does not treat this as an error.
+        // Consul does not treat a missing subcommand as an error.
         None => help::on_request(&crate::definition(), &["operator".to_owned(), "raft".to_owned()]),
     }
 }
@@ -134,7 +134,7 @@ fn run_command(command: Commands) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Runs the options of Consul 0.7.
+/// Handles `-list-peers` and `-remove-peer`, the options of Consul 0.7.
 fn run_options(args: Args) -> Result<(), CommandError> {
     if args.list_peers {
         show!("{}", format_peers(&peers(args.client).map_err(CommandError)?, false));
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn peers_are_listed_as_both_consuls_list_them() {
+    fn peers_are_listed_in_old_and_new_consul_formats() {
         let configuration = json!({ "Servers": [
             { "Node": "foobar", "ID": "adf4", "Address": "10.0.0.1:8300", "Leader": true, "Voter": true,
               "ProtocolVersion": "3" },
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_needs_one_name() {
+    fn peer_removal_needs_either_an_address_or_an_id() {
         let refused = |address, id| remove_peer(Options::default(), address, id).unwrap_err();
         assert_eq!(refused("", ""), "an address or id is required for the peer to remove");
         assert_eq!(refused("a", "b"), "cannot give both an address and id");

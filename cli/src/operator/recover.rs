@@ -62,7 +62,8 @@ pub(super) fn run(Args { data_dir, servers }: Args) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the IDs of the servers at these addresses, which must include the server `own`. Without addresses, returns that one alone.
+/// Returns the IDs of the servers at `addresses`. An empty list selects only this server, whose ID is `own`. A
+/// non-empty list must include this server's address.
 fn survivors(known: &Configuration, own: PeerId, addresses: &[SocketAddr]) -> Result<Vec<PeerId>, String> {
     let Some(this) = known.servers.get(&own) else {
         return Err(format!(

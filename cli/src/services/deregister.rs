@@ -35,7 +35,7 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     };
     let client =
         Client::new(args.client).map_err(|error| CommandError(format!("Error connecting to Lictor agent: {error}")))?;
-    // Unless ACLs are enabled, the agent reports success for an unknown ID, too.
+    // Look up the services first. If ACLs are disabled, the agent reports success even for an unknown ID.
     let registered = client.call(|api| api.agent().services()).ok();
     for id in ids {
         let is_same = |other: &str| other.to_lowercase() == id.to_lowercase();

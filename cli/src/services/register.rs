@@ -30,7 +30,7 @@ pub(super) struct Args {
     files: Vec<PathBuf>,
 }
 
-/// A service as the options describe it.
+/// The options that describe a service.
 #[derive(Debug, Default, PartialEq, clap::Args)]
 struct Service {
     /// Address of the service. [default: the agent's address]
@@ -82,7 +82,8 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
         }
         (false, _) => {
             let services = super::from_files(&args.files)?;
-            // Without a misspelled field, such as its port, the service would be registered but unusable.
+            // Reject unknown keys. Otherwise a misspelled field, such as the port, would be ignored, and the registered
+            // service would be unusable.
             if let Some(why) = services.iter().find_map(|service| service.unknown_key.as_ref()) {
                 return Err(CommandError(format!("Error: no service was registered: {}", one_line(why))));
             }

@@ -14,7 +14,7 @@ use crate::error::{self, CommandError};
 use crate::format::Format;
 use crate::table::table;
 
-/// Exit status for a file that is no valid snapshot, as in Consul 0.7.
+/// The exit status for a file that is not a valid snapshot, as in Consul 0.7.
 const INVALID_SNAPSHOT: u8 = 2;
 
 /// The default of `-kvdepth`.
@@ -89,8 +89,8 @@ fn inspect(args: &Args, file: &File) -> Result<(), String> {
     Ok(())
 }
 
-fn key_groups(args: &Args, mut file: &File, is_consuls: bool) -> Result<Vec<keys::Group>, String> {
-    let snapshot = if is_consuls {
+fn key_groups(args: &Args, mut file: &File, is_consul_archive: bool) -> Result<Vec<keys::Group>, String> {
+    let snapshot = if is_consul_archive {
         file.rewind().map_err(|error| error.to_string())?;
         let converted = consul::convert(BufReader::new(file), u64::MAX, &std::env::temp_dir());
         decode(&converted.map_err(|error| error.to_string())?.0)?
@@ -103,11 +103,11 @@ fn key_groups(args: &Args, mut file: &File, is_consuls: bool) -> Result<Vec<keys
     Ok(keys::grouped(sizes.filter(|(key, _)| key.starts_with(prefix.as_bytes())), depth))
 }
 
-/// Verifies an archive as the agent does when it restores it. One of Consul may have what Lictor has not.
+/// Verifies an archive as the agent does before a restore. For a Consul archive, also reports any unsupported data.
 fn verified(mut file: &File) -> Result<(Meta, Option<LeftOut>), archive::Error> {
-    let is_consuls = consul::is_one(BufReader::new(file));
+    let is_consul_archive = consul::is_one(BufReader::new(file));
     file.rewind().map_err(archive::Error::Io)?;
-    if !is_consuls {
+    if !is_consul_archive {
         return archive::verify_state(BufReader::new(file), u64::MAX).map(|meta| (meta, None));
     }
     let verified = consul::verify(BufReader::new(file), u64::MAX, &std::env::temp_dir());
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshot_is_shown_line_by_line() {
+    fn metadata_is_shown_one_field_per_line() {
         let meta = Meta { version: 1, id: "2-9-148".into(), index: 9, term: 2, size: 77 };
         assert_eq!(
             format_meta(&meta),

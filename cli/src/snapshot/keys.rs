@@ -1,20 +1,21 @@
-//! The number and size of the keys in a snapshot, grouped by prefix.
+//! Computes the number and size of a snapshot's keys by prefix, for `lictor snapshot inspect -kvdetails`.
 
 use std::collections::BTreeMap;
 
 use crate::table::table;
 
-/// The keys with one prefix. The JSON names are Consul's.
+/// The totals for the keys that share a prefix. The JSON field names match Consul's.
 #[derive(Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Group {
     name: String,
     count: usize,
-    /// The bytes of the keys and their values.
+    /// The total size of the keys and their values, in bytes.
     sum: usize,
 }
 
-/// Groups keys by their first `depth` path segments, largest group first. Each key comes with the size of its value.
+/// Groups keys by their first `depth` path segments, and returns the largest group first. Each item of `keys` is a key
+/// and the size of its value.
 pub(super) fn grouped<'k>(keys: impl Iterator<Item = (&'k [u8], usize)>, depth: usize) -> Vec<Group> {
     let mut totals = BTreeMap::<&[u8], (usize, usize)>::new();
     for (key, value_size) in keys {

@@ -48,7 +48,7 @@ pub(crate) fn run(args: Args) -> ExitCode {
     }
 }
 
-/// Returns the only file argument.
+/// Returns the single file argument. Fails unless there is exactly one.
 fn only_file(args: Vec<OsString>) -> Result<OsString, CommandError> {
     let number = args.len();
     match <[OsString; 1]>::try_from(args) {
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_file_is_taken() {
+    fn exactly_one_file_is_required() {
         let file = |args: &[&str]| only_file(args.iter().map(OsString::from).collect()).map_err(|failed| failed.0);
         assert_eq!(file(&["a.snap"]).unwrap(), "a.snap");
         assert_eq!(file(&[]).unwrap_err(), "Missing FILE argument");

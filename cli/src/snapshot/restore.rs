@@ -1,4 +1,4 @@
-//! `lictor snapshot restore`: restores a snapshot.
+//! `lictor snapshot restore`: uploads a snapshot archive, which replaces the cluster's state.
 
 use std::ffi::OsString;
 use std::io::{BufRead as _, Read};
@@ -39,7 +39,7 @@ fn restore(args: Args) -> Result<(), CommandError> {
         Client::new(args.client).and_then(|client| upload(&client, std::io::stdin(), None))
     } else {
         let file = open(&name)?;
-        // Only ordinary files have a length.
+        // Only regular files have a known length.
         let length = file.metadata().ok().filter(std::fs::Metadata::is_file).map(|data| data.len());
         Client::new(args.client).and_then(|client| upload(&client, file, length))
     };
@@ -51,7 +51,7 @@ fn restore(args: Args) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Uploads the archive. Returns the description of the data that the agent did not import, if any.
+/// Uploads the archive. Returns a description of any data that the agent did not import.
 fn upload(client: &Client, archive: impl Read + Send + 'static, length: Option<u64>) -> Result<Option<String>, Error> {
     client.call(|api| api.operator().restore_snapshot(client::body_from(archive), length))
 }

@@ -1,4 +1,4 @@
-//! `lictor snapshot save`: saves a snapshot.
+//! `lictor snapshot save`: downloads a snapshot archive, verifies it and writes it to a file or standard output.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
@@ -54,16 +54,20 @@ fn save(args: Args) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Writes a snapshot to standard output. It goes through a temporary file, so that only a verified snapshot is written.
+/// Writes a snapshot to standard output. The snapshot is first stored in a temporary file, so that it can be verified
+/// before it is written.
 fn save_to_stdout(options: Options, is_for_consul: bool) -> Result<(), CommandError> {
     let failed = |why: String| CommandError(format!("Error writing snapshot to standard output: {why}"));
     if io::stdout().is_terminal() {
-        return Err(failed("it is a terminal. Redirect it to a file or a pipe, or name a file".to_owned()));
+        return Err(failed(
+            "standard output is a terminal. Redirect it to a file or a pipe, or specify a file name".to_owned(),
+        ));
     }
     let directory =
         tempfile::tempdir().map_err(|error| failed(format!("{error}. Set TMPDIR to a writable directory")))?;
     let (partial, meta) = download(options, directory.path().join("snapshot").as_os_str(), is_for_consul)?;
-    // The open file stays readable, and nothing is left behind if the command is killed while it waits for the reader.
+    // Remove the directory early, so that nothing is left behind if the command is killed while it waits for the reader
+    // of its output. The open file stays readable.
     drop(directory);
     let (mut file, mut out) = (&partial.file, io::stdout().lock());
     // A closed pipe is an error here, because the backup is incomplete.
@@ -73,7 +77,7 @@ fn save_to_stdout(options: Options, is_for_consul: bool) -> Result<(), CommandEr
     Ok(())
 }
 
-/// Downloads a snapshot to a temporary file beside `name`, and verifies it.
+/// Downloads a snapshot to a temporary file next to `name`, and verifies it.
 fn download(options: Options, name: &OsStr, is_for_consul: bool) -> Result<(PartialFile, archive::Meta), CommandError> {
     let failed = |error: Error| CommandError(format!("Error saving snapshot: {error}"));
     let mut partial = PartialFile::create_beside(name)?;
@@ -88,13 +92,14 @@ fn download(options: Options, name: &OsStr, is_for_consul: bool) -> Result<(Part
     Ok((partial, meta))
 }
 
-/// Returns the agent's datacenter, which is the first in its list. Returns an empty name if the agent does not answer.
+/// Returns the agent's datacenter, which is the first entry in the agent's list of datacenters. Returns an empty string
+/// if the request fails.
 fn own_datacenter(client: &Client) -> String {
     client.call(|api| api.catalog().datacenters()).unwrap_or_default().into_iter().next().unwrap_or_default()
 }
 
-/// Returns the file to replace. A symbolic link is followed and stays in place. Anything but an ordinary file, such as
-/// a device, is refused.
+/// Returns the path of the file to write. If `name` is a symbolic link, returns its target, so that the link is not
+/// replaced. Fails if `name` exists but is not a regular file, for example if it is a device.
 fn target(name: &OsStr) -> Result<OsString, CommandError> {
     let refused = |why| CommandError(format!("Error creating snapshot file: open {}: {why}", name.display()));
     match fs::metadata(name) {
@@ -107,14 +112,14 @@ fn target(name: &OsStr) -> Result<OsString, CommandError> {
     }
 }
 
-/// Temporary file that is removed unless it is persisted.
+/// A temporary file that is removed on drop unless it has been persisted.
 struct PartialFile {
     path: PathBuf,
     file: File,
 }
 
 impl PartialFile {
-    /// Creates the file in the same directory as its final name, so that it only needs to be renamed.
+    /// Creates the file in the same directory as the final path `name`, so that a rename can move it into place.
     fn create_beside(name: &OsStr) -> Result<Self, CommandError> {
         let mut path = name.to_owned();
         path.push(format!(".unverified.{}", std::process::id()));
@@ -132,7 +137,7 @@ impl PartialFile {
         archive::verify(BufReader::new(&self.file), u64::MAX)
     }
 
-    /// Writes the state of this archive as Consul does, to another file beside the final name.
+    /// Converts this archive to Consul's format, in a new temporary file next to `name`.
     fn for_consul(self, name: &OsStr, datacenter: &str) -> Result<Self, CommandError> {
         let failed = |why: String| CommandError(format!("Error converting snapshot: {why}"));
         let snapshot = decode(&self.file).map_err(failed)?;
@@ -161,7 +166,7 @@ impl PartialFile {
 
 impl Drop for PartialFile {
     fn drop(&mut self) {
-        // A persisted file has been renamed.
+        // This fails harmlessly if `persist` has renamed the file.
         let _ = fs::remove_file(&self.path);
     }
 }

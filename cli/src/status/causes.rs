@@ -1,4 +1,4 @@
-//! The failing nodes and services of `lictor status`, grouped by cause as on the web UI's overview.
+//! Finds the failing nodes and services for `lictor status`, and groups them by cause, as the web UI's overview does.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,10 +11,11 @@ use serde_json::{Value, json};
 
 use crate::client::{Client, Error};
 
-/// The maximum number of failing nodes whose services are looked up, and of affected services whose instances are counted.
+/// The maximum number of lookups of each kind. One kind lists a failing node's services. The other counts an affected
+/// service's instances.
 pub(super) const LOOKUPS: usize = 256;
 
-/// The maximum number of nodes or services that a row names.
+/// The maximum number of node or service names in a row.
 const NAMED: usize = 3;
 
 /// The health of the catalog.
@@ -22,23 +23,23 @@ const NAMED: usize = 3;
 pub(super) struct Catalog {
     /// The number of service names.
     pub(super) services: usize,
-    /// The critical checks, and a copy of each critical node check for every service on that node.
+    /// The critical checks. A critical node check also appears once for each service on its node.
     pub(super) critical: Vec<Check>,
     pub(super) report: Report,
-    /// Whether [`LOOKUPS`] was exceeded, so that a cause may be worse than the report says.
+    /// Whether the [`LOOKUPS`] limit was exceeded. If so, the report may understate the effect of a cause.
     pub(super) is_partial: bool,
 }
 
 impl Catalog {
-    /// Reads from any server, so that there is an answer without a leader too.
-    pub(super) fn ask(client: &Client) -> Result<Self, Error> {
+    /// Reads the catalog with stale reads, which work even without a leader.
+    pub(super) fn fetch(client: &Client) -> Result<Self, Error> {
         let services = client.call(|api| api.catalog().services().stale())?;
         let services = services.keys().filter(|name| *name != SERVER_SERVICE).count();
         let in_state = |state: &'static str| client.call(|api| api.health().state(state).stale());
         let (mut critical, warning, unknown) = (in_state(CRITICAL)?, in_state(WARNING)?, in_state(UNKNOWN)?);
         let mut findings = findings(critical.iter().chain(&warning).chain(&unknown));
         let (nodes, mut copies) = (findings.failing_nodes(), Vec::new());
-        // A lookup fails for a name that is not a valid path, such as `..`. The cause is listed all the same.
+        // A lookup fails if the name is not a valid path segment, for example `..`. The cause is listed even then.
         for node in nodes.iter().take(LOOKUPS) {
             let found = client.call(|api| api.catalog().node(node).stale()).ok().flatten().unwrap_or_default();
             let mut names = BTreeSet::new();
@@ -69,16 +70,16 @@ impl Catalog {
         let (check, nodes) = (cause.check(), Vec::from_iter(cause.nodes()));
         let (subject, effect) = match (cause.is_node(), self.availability(cause)) {
             (true, _) if cause.services.is_empty() => (format!("node {}", check.node), String::new()),
-            (true, _) => (format!("node {}", check.node), format!("affects {}", first(&cause.services))),
+            (true, _) => (format!("node {}", check.node), format!("affects {}", first_names(&cause.services))),
             (false, counts) => (
-                format!("{} on {}", check.service_name, first(&nodes)),
+                format!("{} on {}", check.service_name, first_names(&nodes)),
                 counts.map(|(available, total)| format!("{available} of {total} available")).unwrap_or_default(),
             ),
         };
         vec![String::new(), cause.severity.name().to_uppercase(), subject, effect, summary(check)]
     }
 
-    /// Returns a cause for `-format=json`.
+    /// Converts a cause to JSON for `-format=json`.
     pub(super) fn json(&self, cause: &Cause) -> Value {
         let (available, instances) = self.availability(cause).unzip();
         json!({
@@ -92,13 +93,13 @@ impl Catalog {
         })
     }
 
-    /// Returns the numbers of available and of all instances if the cause is a service.
+    /// If the cause is a service, returns how many of its instances are available and how many there are in total.
     fn availability(&self, cause: &Cause) -> Option<(usize, usize)> {
         self.report.services.get(&cause.check().service_name)?.availability
     }
 }
 
-/// Converts checks from the API's type, and starts to group them.
+/// Converts checks from the client's type to the engine's type, and collects them in `Findings` for grouping.
 pub(super) fn findings<'c>(checks: impl IntoIterator<Item = &'c Check>) -> Findings {
     Findings::new(checks.into_iter().cloned().map(|check| {
         let Check { node, id, name, status, notes, output, service_id, service_name, .. } = check;
@@ -116,8 +117,8 @@ pub(super) fn findings<'c>(checks: impl IntoIterator<Item = &'c Check>) -> Findi
     }))
 }
 
-/// Joins the first `NAMED` names and appends the number of remaining ones.
-fn first(names: &[impl AsRef<str>]) -> String {
+/// Joins the first `NAMED` names, followed by the number of omitted names.
+fn first_names(names: &[impl AsRef<str>]) -> String {
     let named = names.iter().take(NAMED).map(AsRef::as_ref).collect::<Vec<&str>>().join(", ");
     if names.len() > NAMED { format!("{named} and {} more", names.len() - NAMED) } else { named }
 }

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{Cluster, Leadership, Verdict, screen};
 
-/// Returns the facts of the screen as JSON. A fact that is unknown is `null`.
+/// Returns the same information as the text output, as JSON. Unknown values are `null`.
 pub(super) fn of(cluster: &Cluster) -> Value {
     let status = match cluster.verdict() {
         Verdict::Healthy => "healthy",
@@ -38,7 +38,7 @@ pub(super) fn of(cluster: &Cluster) -> Value {
     })
 }
 
-/// Converts a row of the screen, whose state may be followed by a colon and the problem.
+/// Converts a row of the server table to JSON. The row's state cell has the form `state` or `state: problem`.
 fn server(row: &[String]) -> Value {
     let (state, problem) = row[3].split_once(": ").map_or((&*row[3], None), |(state, problem)| (state, Some(problem)));
     json!({

@@ -1,4 +1,4 @@
-//! `lictor status`: the health of the cluster on one screen.
+//! `lictor status`: queries an agent and summarizes the health of the cluster on one screen.
 
 mod causes;
 mod json;
@@ -18,7 +18,7 @@ use crate::client::{AgentOptions, Client, Error, Refusal};
 use crate::explain;
 use crate::format::Format;
 
-/// Exit status if the health is unknown. With the others, it is what monitoring programs expect of a check.
+/// The exit status if the cluster's health is unknown. The statuses 0 to 3 follow the convention for monitoring checks.
 const UNKNOWN: u8 = 3;
 
 /// Displays the health of the cluster
@@ -42,7 +42,7 @@ pub(crate) struct Args {
     format: Format,
 }
 
-/// State of a cluster.
+/// The overall state of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     Healthy,
@@ -61,33 +61,33 @@ impl Verdict {
     }
 }
 
-/// What an agent tells of its cluster.
+/// The information that an agent reports about its cluster.
 #[derive(Debug)]
 struct Cluster {
     datacenter: String,
     members: Vec<Member>,
     leadership: Leadership,
-    /// `None` if no server answers.
+    /// The health of the catalog, or `None` if no server responds.
     catalog: Option<Catalog>,
-    /// Why the servers refuse what the agent that was asked has registered.
+    /// The reason why the servers reject this agent's registrations, or `None` if they accept them.
     sync_failure: Option<String>,
-    /// `None` without access control, or if no leader answers.
+    /// The status of ACL replication, or `None` if ACLs are disabled or no leader responds.
     replication: Option<AclReplication>,
     background: Background,
 }
 
 #[derive(Debug)]
 enum Leadership {
-    /// The leader's view of the servers.
+    /// The cluster has a leader. The value is the leader's report on server health.
     Led(ClusterHealth),
     /// The voters have no leader.
     Lost { voters: Vec<SocketAddr> },
-    /// The agent reaches no server, for this reason.
+    /// The agent cannot reach any server. The string is the reason.
     Unreachable(String),
 }
 
 pub(crate) fn run(args: Args) -> ExitCode {
-    match Client::of_agent(args.client).and_then(|client| Cluster::ask(&client)) {
+    match Client::of_agent(args.client).and_then(|client| Cluster::fetch(&client)) {
         Ok(cluster) => {
             args.format.print(&json::of(&cluster), |_| screen::of(&cluster));
             ExitCode::from(cluster.verdict().exit_status())
@@ -107,7 +107,8 @@ pub(crate) fn run(args: Args) -> ExitCode {
     }
 }
 
-/// Returns the setting or permission that made the agent refuse a request, and what to do about it.
+/// Returns a hint for a rejected request. The hint names the setting or permission at fault, and says how to fix the
+/// problem.
 fn remedy(refusal: &Refusal) -> Option<&'static str> {
     let says = |words: &str| refusal.text.contains(words);
     Some(match refusal.status {
@@ -120,11 +121,11 @@ fn remedy(refusal: &Refusal) -> Option<&'static str> {
             "The ACL token needs operator = \"read\", and read access to the nodes and services that you want to see."
         }
         StatusCode::TOO_MANY_REQUESTS if says("RPC rate limit exceeded") => {
-            "The agent's rate limit is exhausted. Try again later, query a server with -http-addr, or raise \
+            "The agent's RPC rate limit was exceeded. Try again later, query a server with -http-addr, or raise \
              limits.rpc_rate on the agent."
         }
         StatusCode::TOO_MANY_REQUESTS if says("rate limit exceeded") => {
-            "A server's rate limit for reads is exhausted. Try again later, or raise limits.request_limits.read_rate \
+            "A server's rate limit for reads was exceeded. Try again later, or raise limits.request_limits.read_rate \
              on the servers."
         }
         _ => return None,
@@ -132,18 +133,18 @@ fn remedy(refusal: &Refusal) -> Option<&'static str> {
 }
 
 impl Cluster {
-    fn ask(client: &Client) -> Result<Self, Error> {
+    fn fetch(client: &Client) -> Result<Self, Error> {
         let mut members: Vec<Member> =
             unless_unavailable(client.call(|api| api.agent().members(Pool::Lan).all_tags()))?.unwrap_or_default();
         members.sort_by(|a, b| a.name.cmp(&b.name));
         let datacenter =
             members.iter().find_map(|member| member.tags.get("dc")).map_or("Cluster", String::as_str).to_owned();
-        let leadership = Leadership::ask(client)?;
+        let leadership = Leadership::fetch(client)?;
         let catalog = match leadership {
             Leadership::Unreachable(_) => None,
-            _ => unless_unavailable(Catalog::ask(client))?,
+            _ => unless_unavailable(Catalog::fetch(client))?,
         };
-        // A token without `agent` read still gets the rest of the screen.
+        // Ignore errors, so that a token without `agent:read` still gets the rest of the output.
         let own = client.call(|api| api.agent().info()).unwrap_or_default();
         let sync_failure = own.stat("catalog", "sync_failure").map(str::to_owned);
         let has_tokens = members.iter().any(|member| member.tags.contains_key("acls")) || members.is_empty();
@@ -166,8 +167,9 @@ impl Cluster {
 }
 
 impl Leadership {
-    fn ask(client: &Client) -> Result<Self, Error> {
-        // These are answered at once, whereas the question for the health would wait for a leader.
+    fn fetch(client: &Client) -> Result<Self, Error> {
+        // Query the leader and the peers first. These requests return immediately, whereas the health request would
+        // wait for a leader.
         let operator = client.api().operator();
         let known = client.call(|_| async { Ok((operator.leader().await?, operator.peers().await?)) });
         let (leader, peers) = match known {
@@ -183,12 +185,13 @@ impl Leadership {
     }
 }
 
-/// Returns whether the agent says that the servers do not answer it.
+/// Returns whether the error means that the agent cannot reach the servers.
 fn is_unavailable(error: &Error) -> bool {
     matches!(error, Error::Status { status: StatusCode::INTERNAL_SERVER_ERROR, .. })
 }
 
-/// Turns that error into `None`: it is a finding, not a failure of this command.
+/// Converts an error to `Ok(None)` if `is_unavailable` matches it. Unreachable servers are a result to report, not a
+/// failure of this command.
 fn unless_unavailable<T>(asked: Result<T, Error>) -> Result<Option<T>, Error> {
     match asked {
         Err(error) if is_unavailable(&error) => Ok(None),

@@ -1,4 +1,4 @@
-//! The screen of `lictor status`: a verdict, the servers, and the causes of failures.
+//! The text output of `lictor status`: an overall verdict, a table of the servers, and the causes of failures.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -17,7 +17,8 @@ use crate::table::table;
 /// The maximum number of causes that are listed.
 const LISTED: usize = 10;
 
-/// Returns the screen. Whatever others have named or written stays on its line.
+/// Formats the text output. Names and messages that come from the cluster are escaped, so that they cannot span several
+/// lines.
 pub(super) fn of(cluster: &Cluster) -> String {
     let verdict = match cluster.verdict() {
         Verdict::Healthy => "HEALTHY",
@@ -47,18 +48,19 @@ pub(super) fn of(cluster: &Cluster) -> String {
     screen
 }
 
-/// Returns the summary, and a row for each server with its name, address, role, state and version.
+/// Returns a summary line and one row for each server. A row contains the server's name, address, role, state and
+/// version.
 pub(super) fn servers(cluster: &Cluster) -> (String, Vec<Vec<String>>) {
     match &cluster.leadership {
-        Leadership::Led(health) => (summary(cluster, health), led_servers(cluster, health)),
-        Leadership::Lost { voters } => (without_leader(cluster, voters), gossiping_servers(cluster, Some(voters))),
+        Leadership::Led(health) => (summary(cluster, health), rows_from_leader(cluster, health)),
+        Leadership::Lost { voters } => (without_leader(cluster, voters), rows_from_gossip(cluster, Some(voters))),
         Leadership::Unreachable(why) => {
-            (format!("This agent cannot reach any server: {why}"), gossiping_servers(cluster, None))
+            (format!("This agent cannot reach any server: {why}"), rows_from_gossip(cluster, None))
         }
     }
 }
 
-/// Tells how the servers are, and what the next loss would do.
+/// Summarizes the health of the servers, and what would happen if one more server failed.
 fn summary(cluster: &Cluster, health: &ClusterHealth) -> String {
     let all = health.servers.len();
     let unhealthy: Vec<_> = health.servers.iter().filter(|server| !server.healthy).collect();
@@ -85,7 +87,7 @@ fn summary(cluster: &Cluster, health: &ClusterHealth) -> String {
     format!("{servers} {writes}")
 }
 
-/// Tells why there is no leader, as far as gossip knows.
+/// Explains why there is no leader, based on the gossip membership.
 fn without_leader(cluster: &Cluster, voters: &[SocketAddr]) -> String {
     if voters.is_empty() {
         return "The queried server has not joined a cluster yet. Its log shows what it is waiting for.".to_owned();
@@ -93,7 +95,7 @@ fn without_leader(cluster: &Cluster, voters: &[SocketAddr]) -> String {
     let is_alive = |voter: &&SocketAddr| cluster.servers().any(|server| server.is_alive() && server.serves_at(voter));
     let (alive, all, needed) = (voters.iter().filter(is_alive).count(), voters.len(), voters.len() / 2 + 1);
     match alive {
-        // The token may see no member, or gossip has not noticed a failure yet.
+        // Gossip may not have detected a failure yet, or the token may lack permission to see any member.
         _ if alive >= needed || cluster.members.is_empty() => {
             format!("Writes will fail until {needed} of the {all} voters elect a leader.")
         }
@@ -109,8 +111,8 @@ fn has_failed(cluster: &Cluster, server: &ServerHealth) -> bool {
     server.serf_status == "failed" || cluster.server(&server.name).is_some_and(Member::has_failed)
 }
 
-/// Returns a row for each server, as the leader sees it.
-fn led_servers(cluster: &Cluster, health: &ClusterHealth) -> Vec<Vec<String>> {
+/// Returns a row for each server, based on the leader's health report.
+fn rows_from_leader(cluster: &Cluster, health: &ClusterHealth) -> Vec<Vec<String>> {
     let last = health.servers.iter().map(|server| server.last_index).max().unwrap_or_default();
     let row = |server: &ServerHealth| {
         let role = if server.leader { "leader" } else { role(server.voter) };
@@ -133,8 +135,8 @@ fn led_servers(cluster: &Cluster, health: &ClusterHealth) -> Vec<Vec<String>> {
     rows
 }
 
-/// Returns a row for each server that gossip knows, and for each voter that it does not.
-fn gossiping_servers(cluster: &Cluster, voters: Option<&[SocketAddr]>) -> Vec<Vec<String>> {
+/// Returns a row for each server in the gossip pool, and for each voter that is missing from the pool.
+fn rows_from_gossip(cluster: &Cluster, voters: Option<&[SocketAddr]>) -> Vec<Vec<String>> {
     let known = cluster.servers().map(|server| {
         let role = voters.map_or("server", |voters| role(voters.iter().any(|voter| server.serves_at(voter))));
         let state = if server.has_failed() { "FAILED" } else { "alive" };
@@ -155,7 +157,7 @@ const fn role(is_voter: bool) -> &'static str {
     if is_voter { "voter" } else { "non-voter" }
 }
 
-/// Returns the numbers of alive and of failed client agents.
+/// Returns the number of alive client agents and the number of failed ones.
 pub(super) fn count_clients(cluster: &Cluster) -> (usize, usize) {
     let clients = || cluster.members.iter().filter(|member| !member.is_server());
     (clients().filter(|it| it.is_alive()).count(), clients().filter(|it| it.has_failed()).count())
@@ -172,12 +174,12 @@ fn clients(cluster: &Cluster) -> String {
     }
 }
 
-/// Counts the services, and lists the causes of failures.
+/// Formats the number of services and the list of failure causes.
 fn services(cluster: &Cluster) -> String {
     let Some(catalog) = &cluster.catalog else { return "\n".to_owned() };
-    // The table of servers already shows a dead server.
-    let is_news = |check: &&Check| check.id != SERF_CHECK_ID || cluster.server(&check.node).is_none();
-    let critical: Vec<_> = catalog.critical.iter().filter(is_news).collect();
+    // Do not report a dead server here, because the table of servers already shows it.
+    let is_not_shown_yet = |check: &&Check| check.id != SERF_CHECK_ID || cluster.server(&check.node).is_none();
+    let critical: Vec<_> = catalog.critical.iter().filter(is_not_shown_yet).collect();
     let is_listed = |cause: &&Cause| {
         cause.fault != Fault::Dead || !cause.services.is_empty() || cluster.server(&cause.check().node).is_none()
     };
@@ -233,7 +235,7 @@ impl Cluster {
     }
 }
 
-/// The questions that the screen asks about a member.
+/// Helper methods on `Member` for the text output.
 trait MemberExt {
     fn is_server(&self) -> bool;
     /// Returns whether the member is alive or is leaving.
@@ -277,7 +279,8 @@ mod tests {
         format!("10.0.0.{number}:8300").parse().unwrap()
     }
 
-    /// Returns a cluster with a client agent and servers by letters: `h` healthy, `s` slow, `f` failed. The first one leads.
+    /// Builds a cluster with one client agent and one server for each letter of `servers`. The letter `h` means
+    /// healthy, `s` means slow and `f` means failed. The first server is the leader.
     fn cluster(servers: &str) -> Cluster {
         let numbered = || (1..).zip(servers.chars());
         let member = |name: String, number, role, is_failed| {
@@ -319,7 +322,7 @@ mod tests {
         from_value(check).unwrap()
     }
 
-    /// Returns a catalog of four services. Those with a critical check have one instance.
+    /// Builds a catalog of four services. Each service with a critical check has one instance.
     fn catalog(critical: Vec<Check>) -> Catalog {
         let mut findings = findings(&critical);
         for service in ["api", "web"] {
@@ -330,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn first_line_tells_what_the_next_loss_does() {
+    fn first_line_reports_the_failure_tolerance() {
         for (servers, line) in [
             ("h", "HEALTHY. The only server is healthy. Writes work, but will stop if this server fails."),
             ("hhh", "HEALTHY. All 3 servers are healthy. Writes work, and the cluster can tolerate 1 server failure."),
@@ -356,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn screen_is_that_of_the_guide() {
+    fn output_matches_the_monitoring_guide() {
         let mut cluster = cluster("hhf");
         let refused = r#"Get "http://10.0.0.9/": dial tcp 10.0.0.9:80: connect: connection refused"#;
         let critical =
@@ -376,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_of_background_tasks_show_with_their_causes() {
+    fn background_task_failures_are_shown_with_their_causes() {
         let replication = json!({ "Enabled": true, "SourceDatacenter": "dc0", "LastErrorMessage": "ACL not found" });
         let (sync_failure, replication) = (Some("refused\nweb".to_owned()), from_value(replication).ok());
         let screen = of(&Cluster { sync_failure, replication, ..cluster("h") });
@@ -386,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_leader_gossip_tells_who_is_missing() {
+    fn missing_voters_are_reported_from_gossip_without_a_leader() {
         let cluster =
             Cluster { leadership: Leadership::Lost { voters: (1..=3).map(address).collect() }, ..cluster("hf") };
         let expected = "\

@@ -1,4 +1,4 @@
-//! `lictor tls ca create`: makes a certificate authority.
+//! `lictor tls ca create`: creates a certificate authority (CA).
 
 use rcgen::{BasicConstraints, GeneralSubtree, IsCa, KeyPair, KeyUsagePurpose, NameConstraints, SanType};
 
@@ -19,13 +19,14 @@ pub(super) struct Args {
     /// Additional domain that -name-constraint permits. Can be specified multiple times.
     #[arg(long, value_name = "domain")]
     additional_name_constraint: Vec<String>,
-    /// ID of the cluster, which the certificate contains as the URI spiffe://ID.DOMAIN.
+    /// ID of the cluster. The certificate contains it in the URI spiffe://ID.DOMAIN.
     #[arg(long, value_name = "id", default_value = "")]
     cluster_id: String,
     /// Common name of the CA. [default: "Lictor Agent CA", followed by a random number]
     #[arg(long, value_name = "name", default_value = "")]
     common_name: String,
-    /// Limit the CA to DNS names in the cluster's domain, localhost, and the domains of -additional-name-constraint.
+    /// Limit the CA to these DNS names: the cluster's domain, localhost, and the domains given with
+    /// -additional-name-constraint.
     #[arg(long)]
     name_constraint: bool,
     /// Number of days for which the CA is valid.
@@ -48,11 +49,11 @@ pub(super) fn create(args: &Args) -> Result<(), CommandError> {
     }
 }
 
-/// Makes an authority, and returns its certificate and key in PEM format.
+/// Generates a CA and returns its certificate and key in PEM format.
 fn make(args: &Args) -> Result<(String, String), String> {
     let failed = |error: rcgen::Error| format!("cannot create the CA: {error}");
     let name = match &*args.common_name {
-        // Two authorities of one name could not be told apart.
+        // The random suffix keeps the names of different CAs distinct.
         "" => format!("Lictor Agent CA {:016x}", lictor_runtime::random_seed()),
         name => name.to_owned(),
     };

@@ -1,4 +1,4 @@
-//! `lictor tls cert create`: makes a certificate for an agent or a user.
+//! `lictor tls cert create`: creates a certificate for an agent or a user.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use super::{dns_name, files, parameters};
 use crate::error::CommandError;
 use crate::{flags, help};
 
-/// What people must know who make a certificate for a server.
+/// The warning that is printed when a server certificate is created.
 const WARNING: &str = "==> WARNING: Server Certificates grants authority to become a\n    server and access all state \
                        in the cluster including root keys\n    and all ACL tokens. Do not distribute them to \
                        production hosts\n    that are not server nodes. Store them as securely as CA keys.";
@@ -62,7 +62,7 @@ pub(super) struct Args {
     key: Option<PathBuf>,
 }
 
-/// Owner of a certificate.
+/// The kind of certificate holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
     Server,
@@ -110,7 +110,8 @@ pub(super) fn create(args: &Args) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Reads an authority.
+/// Loads a CA's certificate and key. Checks that the key matches the certificate, and that the CA is allowed to sign
+/// certificates.
 fn issuer(ca: &Path, key: &Path) -> Result<Issuer<'static, Signer>, String> {
     let certificates = tls::certificates(ca).map_err(|error| error.to_string())?;
     let private_key = tls::private_key(key).map_err(|error| error.to_string())?;
@@ -121,14 +122,14 @@ fn issuer(ca: &Path, key: &Path) -> Result<Issuer<'static, Signer>, String> {
         return Err(format!("{}: the key does not match the certificate in {}", key.display(), ca.display()));
     }
     let issuer = Issuer::from_ca_cert_der(&certificates[0], signer).map_err(|error| unusable(error.to_string()))?;
-    // An authority that lists no usages may do anything.
+    // A certificate that lists no key usages is unrestricted.
     match issuer.key_usages().is_empty() || issuer.key_usages().contains(&KeyUsagePurpose::KeyCertSign) {
         true => Ok(issuer),
         false => Err(format!("{}: the certificate is not a CA certificate", ca.display())),
     }
 }
 
-/// Makes a certificate, and returns it with its key in PEM format.
+/// Generates a certificate and returns it with its key, both in PEM format.
 fn make(args: &Args, role: Role, issuer: &Issuer<'_, Signer>) -> Result<(String, String), String> {
     let failed = |error: rcgen::Error| format!("cannot create the certificate: {error}");
     let server_name = format!("server.{}.{}", args.dc, args.domain);
@@ -155,7 +156,7 @@ fn make(args: &Args, role: Role, issuer: &Issuer<'_, Signer>) -> Result<(String,
     parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     if role != Role::Cli {
-        // Servers open connections to client agents, too.
+        // Client agents also act as TLS servers, because servers open connections to them.
         parameters.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
     }
     parameters.use_authority_key_identifier_extension = true;

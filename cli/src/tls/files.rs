@@ -1,4 +1,5 @@
-//! Files with certificates and keys, under the names of Consul's. None is ever replaced.
+//! Writes the certificate and key files of `lictor tls`, with the same names as Consul uses. Existing files are never
+//! overwritten.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -6,15 +7,16 @@ use std::os::unix::fs::OpenOptionsExt as _;
 
 use crate::client::go_file_reason;
 
-/// Most certificates of one kind in a directory.
+/// The maximum number of certificates that can share a file name prefix in one directory.
 const MAX_CERTIFICATES: u32 = 10_000;
 
-/// Returns the names of an authority's certificate and key.
+/// Returns the file names of a CA's certificate and key.
 pub(super) fn authority(domain: &str) -> (String, String) {
     (format!("{domain}-agent-ca.pem"), format!("{domain}-agent-ca-key.pem"))
 }
 
-/// Writes a certificate and its key under the first free names with this beginning, and returns the names.
+/// Writes a certificate and its key to new files, and returns the file names. The names consist of `prefix` and the
+/// first unused number.
 pub(super) fn write_numbered(prefix: &str, certificate: &str, key: &str) -> Result<(String, String), String> {
     for number in 0..MAX_CERTIFICATES {
         let names = (format!("{prefix}-{number}.pem"), format!("{prefix}-{number}-key.pem"));
@@ -25,7 +27,8 @@ pub(super) fn write_numbered(prefix: &str, certificate: &str, key: &str) -> Resu
     Err(format!("this directory already contains {MAX_CERTIFICATES} certificates with the prefix {prefix}"))
 }
 
-/// Writes a certificate and its key to new files. If one exists already, nothing is written, and its name returned.
+/// Writes a certificate and its key to new files. If either file already exists, writes nothing and returns the name of
+/// that file.
 pub(super) fn write_new<'n>(
     certificate_name: &'n str,
     certificate: &str,
@@ -37,13 +40,14 @@ pub(super) fn write_new<'n>(
     }
     let written = write(key_name, key, 0o600);
     if written != Ok(true) {
-        // A certificate without its key is of no use, and would take its name from the next one.
+        // Remove the certificate. It cannot be used without its key, and the leftover file would block the next
+        // attempt.
         let _ = fs::remove_file(certificate_name);
     }
     Ok((!written?).then_some(key_name))
 }
 
-/// Writes a new file. Returns false if there is one of this name.
+/// Writes a new file. Returns `false` if the file already exists.
 fn write(name: &str, text: &str, mode: u32) -> Result<bool, String> {
     let failed = |error: io::Error| format!("cannot write {name}: {}", go_file_reason(&error));
     let mut file: File = match OpenOptions::new().write(true).create_new(true).mode(mode).open(name) {
@@ -65,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_file_is_replaced() {
+    fn existing_files_are_not_overwritten() {
         let directory = tempfile::tempdir().unwrap();
         let prefix = directory.path().join("dc1-server-consul").display().to_string();
         fs::write(format!("{prefix}-0-key.pem"), "precious").unwrap();

@@ -1,4 +1,4 @@
-//! `lictor tls`: makes the certificates of a cluster.
+//! `lictor tls`: creates the certificate authority (CA) and the certificates of a cluster.
 
 mod ca;
 mod cert;
@@ -66,13 +66,13 @@ pub(crate) fn run(args: Args) -> ExitCode {
     })
 }
 
-/// Most days that a certificate may be valid.
+/// The maximum validity period of a certificate, in days.
 const MAX_DAYS: u32 = 36_500;
 
-/// Clocks of other machines may be this much behind.
+/// How far certificates are backdated. Backdating makes a new certificate valid on machines whose clocks are behind.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
 
-/// Returns the parameters of a certificate with this name that is valid from now on.
+/// Returns the parameters of a certificate for `common_name`. The certificate is valid for `days` days from now.
 fn parameters(common_name: String, days: u32) -> Result<CertificateParams, String> {
     if !(1..=MAX_DAYS).contains(&days) {
         return Err(format!("-days must be between 1 and {MAX_DAYS}, not {days}"));
@@ -87,7 +87,7 @@ fn parameters(common_name: String, days: u32) -> Result<CertificateParams, Strin
     Ok(parameters)
 }
 
-/// Returns the value of an option if it can be part of a DNS name.
+/// Checks that an option's value can be part of a DNS name, and returns the value.
 fn dns_name<'n>(option: &str, name: &'n str) -> Result<&'n str, String> {
     match !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_')) {
         true => Ok(name),

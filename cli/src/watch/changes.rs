@@ -22,7 +22,7 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    /// Returns the stream. Fails if nothing is selected.
+    /// Creates the change stream. Fails if nothing is selected.
     pub(super) fn open(self, client: &Client) -> Result<ChangeStream, CommandError> {
         if self.keys.is_empty() && self.prefixes.is_empty() && self.services.is_empty() {
             return Err(CommandError::error("-changes requires at least one -key, -prefix or -service"));
@@ -39,7 +39,8 @@ impl Selection {
     }
 }
 
-/// Prints updates until standard output is closed. Fails if the first request fails, or if a retry cannot help.
+/// Prints updates until standard output is closed. Any error in the first request is fatal. Later requests are retried
+/// unless the error is permanent.
 pub(super) async fn print(mut stream: ChangeStream, is_json: bool) -> Result<(), CommandError> {
     loop {
         let update = match stream.next().await {
@@ -51,7 +52,7 @@ pub(super) async fn print(mut stream: ChangeStream, is_json: bool) -> Result<(),
             Err(error) => return Err(CommandError(Error::from(error).http_message("watching changes"))),
         };
         let text = if is_json { json_line(update) } else { text_lines(&update) };
-        // A full pipe blocks the write, which must not keep a signal from ending the command.
+        // Write on a blocking thread, so that a signal can still end the command while the pipe is full.
         let written = tokio::task::spawn_blocking(move || {
             let mut out = io::stdout().lock();
             out.write_all(text.as_bytes()).and_then(|()| out.flush())
@@ -69,7 +70,7 @@ fn json_line(update: Update) -> String {
     printable_json(&json) + "\n"
 }
 
-/// Formats one line for each key and instance, each starting with the index.
+/// Formats an update as one line per key or service instance. Each line starts with the index.
 fn text_lines(update: &Update) -> String {
     let mut lines = match &update.kind {
         UpdateKind::State => vec!["state".to_owned()],

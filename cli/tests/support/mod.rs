@@ -1,21 +1,21 @@
-//! What the tests of processes share.
+//! Helpers shared by the tests that run `lictor` as a process.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
 use lictor_test_signals as _;
 
-/// Longest wait for anything.
+/// The timeout of `until`.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Looks again and again until there is something, and returns it.
+/// Polls `look` until it returns a value. Panics after `TIMEOUT`.
 pub(crate) fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
         if let Some(found) = look() {
             return found;
         }
-        assert!(start.elapsed() < TIMEOUT, "waited in vain: {what}");
+        assert!(start.elapsed() < TIMEOUT, "timed out waiting until {what}");
         thread::sleep(Duration::from_millis(5));
     }
 }

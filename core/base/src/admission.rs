@@ -1,7 +1,8 @@
-//! Admission of connections: how many one address may have open, and what the log says of those that are refused.
+//! Connection admission. This module limits the number of open connections per address, and rate-limits logging of
+//! refused connections.
 //!
-//! Every port follows the same rule, whatever is spoken there: one client leaves room for others, and whoever is refused is
-//! counted in the log, which no number of them can flood.
+//! These rules apply to all ports, regardless of protocol. A single client cannot use up all connections. Refused
+//! connections are counted and logged as a summary, so they cannot flood the log.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,39 +10,39 @@ use std::ops::Add;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The time between two lines about events of one kind.
+/// The minimum interval between two log lines for the same kind of event.
 pub const LINE_EVERY: Duration = Duration::from_secs(10);
 
-/// The numbers of open connections by address, with the limit for each. Clones share them.
+/// The number of open connections per address, and the limit for each address. Clones share the counts.
 #[derive(Clone, Debug)]
 pub struct Addresses {
-    /// The most connections from all addresses together.
+    /// The maximum number of connections from all addresses together.
     all: usize,
     limit: usize,
     open: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
 }
 
 impl Addresses {
-    /// Returns the addresses of a port that takes `all` connections. Without a `limit` of its own, one address leaves a quarter to
-    /// others.
+    /// Creates a tracker for one port. `all` is the port's total connection limit, and `limit` is the limit per
+    /// address. If `limit` is `None`, a single address may use three quarters of the total.
     #[must_use]
     pub fn new(all: usize, limit: Option<usize>) -> Self {
         Self { all, limit: limit.unwrap_or(all - all / 4), open: Arc::default() }
     }
 
-    /// Returns a handle to the same connections that applies the current value of `limit`.
+    /// Returns a handle that shares these counts and applies the current value of `limit`.
     #[must_use]
     pub fn within(&self, limit: &AddressLimit) -> Self {
         Self { open: Arc::clone(&self.open), ..Self::new(self.all, limit.get()) }
     }
 
-    /// Returns the most connections that one address may have open.
+    /// Returns the maximum number of open connections per address.
     #[must_use]
     pub const fn limit(&self) -> usize {
         self.limit
     }
 
-    /// Takes a place for another connection of an address; `None` if that has too many.
+    /// Reserves a slot for a new connection from `address`. Returns `None` if the address has reached its limit.
     #[must_use]
     pub fn enter(&self, address: IpAddr) -> Option<Place> {
         let mut open = self.lock();
@@ -54,13 +55,13 @@ impl Addresses {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<IpAddr, usize>> {
-        // The numbers are right after a panic, too.
+        // The counts remain consistent even if a thread panicked while holding the lock.
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A limit on the connections from one address, which a reload may change. `None` selects the default of [`Addresses`].
-/// Clones share the value.
+/// The per-address connection limit. Clones share the value, and a reload may change it. `None` selects the default of
+/// [`Addresses`].
 #[derive(Clone, Debug, Default)]
 pub struct AddressLimit(Arc<Mutex<Option<usize>>>);
 
@@ -81,7 +82,7 @@ impl AddressLimit {
     }
 }
 
-/// The place of an open connection. Dropping it makes room for another one.
+/// The slot of an open connection. Dropping it frees the slot.
 #[derive(Debug)]
 pub struct Place {
     address: IpAddr,
@@ -100,11 +101,11 @@ impl Drop for Place {
     }
 }
 
-/// Events of one kind that share lines of the log: the first has its own, and those of the next [`LINE_EVERY`] are counted in
-/// another one. `I` is any clock's instant.
+/// A rate limiter for log lines about one kind of event. The first event is logged immediately. Further events within
+/// [`LINE_EVERY`] are counted and reported in one summary line. `I` is the instant type of the caller's clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Repeated<I> {
-    /// The end of the time in which events are counted.
+    /// The end of the current counting period, if there is one.
     until: Option<I>,
     counted: u64,
 }
@@ -116,7 +117,7 @@ impl<I> Default for Repeated<I> {
 }
 
 impl<I: Copy + PartialOrd + Add<Duration, Output = I>> Repeated<I> {
-    /// Notes an event. Returns whether it has a line of its own; otherwise it is counted.
+    /// Records an event. Returns `true` if the caller should log it, and `false` if it was counted for the summary.
     pub fn note(&mut self, now: I) -> bool {
         let is_first = self.until.is_none();
         if is_first {
@@ -127,19 +128,20 @@ impl<I: Copy + PartialOrd + Add<Duration, Output = I>> Repeated<I> {
         is_first
     }
 
-    /// Returns when [`rest`](Self::rest) is to be called; `None` if there was no event.
+    /// Returns when to call [`rest`](Self::rest) next, or `None` if no counting period is in progress.
     #[must_use]
     pub const fn due(&self) -> Option<I> {
         self.until
     }
 
-    /// Returns how many events were counted and have no line yet, if one is due for them.
+    /// Ends the counting period if it has elapsed, and returns the number of events to report. Returns `None` if the
+    /// period is still running or had no events.
     pub fn rest(&mut self, now: I) -> Option<u64> {
         if self.until.is_none_or(|until| now < until) {
             return None;
         }
         let counted = std::mem::take(&mut self.counted);
-        // After a quiet time, the next event has a line of its own again.
+        // After a period without events, the next event is logged immediately again.
         self.until = (counted > 0).then(|| now + LINE_EVERY);
         (counted > 0).then_some(counted)
     }
@@ -151,7 +153,7 @@ mod tests {
     use crate::time::Instant;
 
     #[test]
-    fn one_address_leaves_room_for_others() {
+    fn one_address_cannot_use_all_connections() {
         let addresses = Addresses::new(8, None);
         let [one, other] = [1, 2].map(|last| IpAddr::from([10, 0, 0, last]));
         let mut places: Vec<Place> = std::iter::from_fn(|| addresses.enter(one)).collect();

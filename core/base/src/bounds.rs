@@ -1,17 +1,18 @@
-//! How far the numbers that others name are followed.
+//! Limits on how far a peer's message can advance a counter.
 //!
-//! Terms, incarnations and Lamport times only grow, and the highest one wins. Somebody who names the highest number that
-//! there is would have the last word for ever: no leader could follow, and no member could refute a claim about itself.
-//! So numbers are followed anywhere up to [`FREE`], which is more than a correct cluster reaches in centuries. Above the
-//! higher one of that and what is known already, they are followed by [`STEP`] at a time: whoever wants to use up the rest
-//! needs 2⁴³ messages.
+//! Terms, incarnations and Lamport times only grow, and the highest value wins. If a peer claimed the maximum value, it
+//! would win forever: no new leader could be elected, and no member could refute a claim about itself.
+//!
+//! To prevent this, only values up to [`FREE`] are accepted unconditionally. A correct cluster does not reach that
+//! value in centuries. A larger value may exceed the highest known value by at most [`STEP`]. An attacker therefore
+//! needs about 2⁴³ messages to exhaust the remaining range.
 
-/// The number up to which leaps of any size are followed.
+/// The highest counter value that is accepted unconditionally. Jumps above this value are limited by `STEP`.
 pub const FREE: u64 = 1 << 62;
-/// The size of the largest leap above that.
+/// The maximum increase of a counter once its value is above `FREE`.
 pub const STEP: u64 = 1 << 20;
 
-/// Returns the highest number that is followed by somebody who knows `known`, within so many steps.
+/// Returns the highest acceptable value, which is `max(known, FREE) + steps * STEP`.
 #[must_use]
 pub const fn highest(known: u64, steps: u64) -> u64 {
     let from = if known > FREE { known } else { FREE };
@@ -23,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leaps_are_free_at_first_and_short_later() {
+    fn jumps_are_unlimited_below_free_and_bounded_above() {
         assert_eq!(highest(0, 1), FREE + STEP);
         assert_eq!(highest(FREE + 7, 2), FREE + 7 + 2 * STEP);
         assert_eq!(highest(u64::MAX - 1, 1), u64::MAX);

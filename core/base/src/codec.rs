@@ -1,17 +1,18 @@
-//! The binary codec for everything that agents send to each other or store on disk. Decoding is bounded, and malformed
-//! input is an error, never a panic.
+//! The binary codec for everything that agents send to each other or store on disk. Decoding enforces a size limit.
+//! Malformed input causes an error, never a panic.
 //!
-//! bincode is unmaintained since 2.0.1. Only this module uses it, so that it can be replaced.
+//! bincode has been unmaintained since version 2.0.1. Only this module uses it, so that it is easy to replace.
 
 use std::io;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The most bytes of one value: an append with the largest batch, or the answer to the largest read that is forwarded.
+/// The maximum size of one encoded value. It must accommodate the largest append batch and the largest reply to a
+/// forwarded read.
 pub const MAX_BYTES: usize = 64 << 20;
 
-/// The error for bytes that are not a value of the expected type.
+/// The error returned when bytes are not a valid encoding of the expected type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the bytes cannot be decoded as the expected type")]
 pub struct Invalid;
@@ -23,42 +24,42 @@ fn options() -> impl bincode::config::Config {
 /// Encodes a value.
 ///
 /// # Panics
-/// If the value cannot be encoded, which is true of no value of these crates.
+/// Panics if the value cannot be encoded, which never happens for Lictor's own types.
 #[must_use]
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     bincode::serde::encode_to_vec(value, bincode::config::standard()).expect("encoding an internal type cannot fail")
 }
 
-/// Encodes a value into a writer, behind what it already holds. Returns the number of bytes. See [`encode`].
+/// Encodes a value and appends it to `writer`. Returns the number of bytes written. See [`encode`].
 ///
 /// # Panics
-/// As [`encode`] does, and if the writer fails, which memory does not.
+/// Panics if the value cannot be encoded, like [`encode`], or if the writer fails. In-memory writers never fail.
 pub fn encode_into<T: Serialize>(value: &T, writer: &mut impl io::Write) -> usize {
     bincode::serde::encode_into_std_write(value, writer, bincode::config::standard())
         .expect("encoding an internal type cannot fail")
 }
 
-/// Returns the number of bytes of an encoded value, without encoding it.
+/// Returns the encoded size of a value in bytes, without allocating a buffer.
 ///
 /// # Panics
-/// As [`encode`] does.
+/// Panics if the value cannot be encoded, like [`encode`].
 #[must_use]
 pub fn size<T: Serialize>(value: &T) -> usize {
     encode_into(value, &mut io::sink())
 }
 
-/// Decodes the value that `bytes` begins with. Returns it with the number of bytes that it took.
+/// Decodes a value from the start of `bytes`. Returns the value and the number of bytes consumed.
 ///
 /// # Errors
-/// If the bytes do not begin with such a value.
+/// Fails if `bytes` does not start with a valid `T`.
 pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), Invalid> {
     bincode::serde::decode_from_slice(bytes, options()).map_err(|_| Invalid)
 }
 
-/// Decodes a value that fills `bytes` exactly.
+/// Decodes a value that occupies all of `bytes`.
 ///
 /// # Errors
-/// If the bytes are not such a value, or more follow it.
+/// Fails if `bytes` is not a valid `T`, or has trailing data.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Invalid> {
     match decode_prefix(bytes) {
         Ok((value, used)) if used == bytes.len() => Ok(value),
@@ -83,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn announced_length_reserves_no_memory() {
+    fn huge_length_prefix_does_not_allocate() {
         let mut bytes = encode(&u64::MAX);
         bytes.extend([0; 8]);
         assert_eq!(decode::<Vec<u64>>(&bytes), Err(Invalid));

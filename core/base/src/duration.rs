@@ -1,8 +1,8 @@
-//! Durations in Go's notation: `10s`, `1h15m30.918s`, `-1.5h`, `100us`.
+//! Parses and formats durations in Go's notation, such as `10s`, `1h15m30.918s`, `-1.5h` and `100us`.
 
 use std::time::Duration;
 
-/// The units in nanoseconds. Both micro signs are accepted: U+00B5 and the Greek letter.
+/// The units and their lengths in nanoseconds. Both the micro sign (U+00B5) and the Greek letter mu are accepted.
 const UNITS: [(&str, u64); 8] = [
     ("ns", 1),
     ("us", 1_000),
@@ -14,11 +14,14 @@ const UNITS: [(&str, u64); 8] = [
     ("h", 3_600_000_000_000),
 ];
 
-/// The most nanoseconds on either side of zero: Go stores them in 64 bits with a sign.
+/// The maximum absolute value of a duration, in nanoseconds. Go stores a duration as a signed 64-bit integer.
 const LIMIT: u64 = 1 << 63;
 
-/// Parses a duration: an optional sign, then one or more decimal numbers, each with an optional fraction and a unit; or
-/// a bare `0`. Returns nanoseconds; `None` if `text` is no duration or does not fit into 64 bits.
+/// Parses a duration and returns it in nanoseconds. Returns `None` if `text` is invalid or the value does not fit in an
+/// `i64`.
+///
+/// A duration starts with an optional sign. The sign is followed by a bare `0`, or by one or more decimal numbers. Each
+/// number has an optional fraction and a required unit.
 #[must_use]
 pub fn parse_nanos(text: &str) -> Option<i64> {
     let (negative, mut rest) = match text.as_bytes().first()? {
@@ -44,13 +47,14 @@ pub fn parse_nanos(text: &str) -> Option<i64> {
     }
 }
 
-/// Parses a duration for which zero or less means "none given". Returns `None` if `text` is no duration.
+/// Parses a duration, treating zero and negative values as "not set". Returns `Some(None)` for such a value, and `None`
+/// if `text` is invalid.
 pub fn parse_positive(text: &str) -> Option<Option<Duration>> {
     let nanos = parse_nanos(text)?;
     Some(u64::try_from(nanos).ok().filter(|n| *n > 0).map(Duration::from_nanos))
 }
 
-/// Returns why [`parse_nanos`] refuses `text`, in Go's words.
+/// Returns Go's error message for a `text` that [`parse_nanos`] rejects.
 #[must_use]
 pub fn why_not(text: &str) -> String {
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
@@ -65,7 +69,7 @@ pub fn why_not(text: &str) -> String {
         let digits = rest.len() - number.len();
         let fraction = number.strip_prefix('.').map(|tail| tail.trim_start_matches(|c: char| c.is_ascii_digit()));
         let after = fraction.unwrap_or(number);
-        // A number must have a digit, before its point or after it.
+        // A number needs at least one digit, before or after the decimal point.
         if digits == 0 && fraction.is_none_or(|tail| tail.len() + 1 == number.len()) {
             return invalid();
         }
@@ -100,7 +104,7 @@ pub fn format(duration: Duration) -> String {
         _ => format!("{}h{}m{}", minutes / 60, minutes % 60, whole % 60),
     };
     if fraction != 0 {
-        // As many digits as the scale has zeros, without trailing zeros.
+        // Pad the fraction to as many digits as the scale has zeros, then trim the trailing zeros.
         let digits = format!("{:0width$}", fraction, width = scale.ilog10() as usize);
         text.push('.');
         text.push_str(digits.trim_end_matches('0'));
@@ -108,7 +112,7 @@ pub fn format(duration: Duration) -> String {
     text + unit
 }
 
-/// Parses one number with its unit at the beginning of `text`. Returns nanoseconds and the rest of the text.
+/// Parses one number and its unit from the start of `text`. Returns the nanoseconds and the remaining text.
 fn parse_term(text: &str) -> Option<(u64, &str)> {
     let (whole, rest) = split_digits(text);
     let (fraction, rest) = match rest.strip_prefix('.') {
@@ -129,8 +133,8 @@ fn parse_term(text: &str) -> Option<(u64, &str)> {
     (nanos <= LIMIT).then_some((nanos, rest))
 }
 
-/// Returns `0.<digits>` units in whole nanoseconds. Digits after the eighteenth cannot matter: the largest unit has
-/// fewer than 13.
+/// Converts `0.<digits>` units to whole nanoseconds. Digits after the eighteenth are ignored. They cannot affect the
+/// result, because even the largest unit has fewer than 10¹³ nanoseconds.
 fn fraction_nanos(digits: &str, scale: u64) -> u64 {
     let digits = &digits[..digits.len().min(18)];
     let Ok(value) = digits.parse::<u64>() else { return 0 };
@@ -224,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_use_the_words_of_go() {
+    fn error_messages_match_go() {
         let cases = [
             ("", "invalid duration \"\""),
             ("abc", "invalid duration \"abc\""),
@@ -243,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn zero_and_less_mean_none_given() {
+    fn zero_and_negative_mean_not_set() {
         assert_eq!(parse_positive("0s"), Some(None));
         assert_eq!(parse_positive("-3s"), Some(None));
         assert_eq!(parse_positive("2ms"), Some(Some(Duration::from_millis(2))));
@@ -284,7 +288,7 @@ mod tests {
         }
 
         #[test]
-        fn text_in_the_letters_of_the_grammar_never_panics(text in "[-+]?([0-9.]{0,22}(ns|us|ms|s|m|h|)){0,4}") {
+        fn text_from_the_grammars_alphabet_never_panics(text in "[-+]?([0-9.]{0,22}(ns|us|ms|s|m|h|)){0,4}") {
             let _ = parse_nanos(&text);
         }
 

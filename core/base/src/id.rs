@@ -1,4 +1,4 @@
-//! Newtypes for counters and identifiers, so that a term is never passed for an index.
+//! Newtypes for counters and identifiers, so that a term cannot be passed where an index is expected.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,14 +13,14 @@ macro_rules! counter {
         pub struct $name(pub u64);
 
         impl $name {
-            /// Returns the next value. It saturates: no correct counter gets that far, but a hostile message may claim
-            /// to.
+            /// Returns the next value, saturating at the maximum. A counter never reaches the maximum in normal
+            /// operation, but a hostile message may contain that value.
             #[must_use]
             pub const fn next(self) -> Self {
                 Self(self.0.saturating_add(1))
             }
 
-            /// Returns the previous value; zero for zero.
+            /// Returns the previous value, saturating at zero.
             #[must_use]
             pub const fn prev(self) -> Self {
                 Self(self.0.saturating_sub(1))
@@ -36,59 +36,61 @@ macro_rules! counter {
 }
 
 counter! {
-    /// A position in the replicated log. The first entry is 1, and 0 is the position before it. The API calls it
-    /// `CreateIndex`, `ModifyIndex` and `X-Consul-Index`.
+    /// An index in the replicated log. The first entry has index 1, and 0 is the position before it. Indexes appear in
+    /// the API as `CreateIndex`, `ModifyIndex` and `X-Consul-Index`.
     Index
 }
 counter! {
-    /// A raft term (thesis 3.3), which has at most one leader. 0 is the time before any election.
+    /// A raft term (Raft thesis, section 3.3). Each term has at most one leader. Term 0 precedes the first election.
     Term
 }
 counter! {
-    /// The number of a client's call on this agent. The owner chooses it; no two open calls share one.
+    /// The ID of a client's call on this agent. The driver chooses the ID, which must be unique among the open calls.
     CallId
 }
 counter! {
-    /// An agent's own number for an open call of a client or of another agent.
+    /// The ID of an open call, assigned by the agent. The call may come from a client or from another agent.
     Ticket
 }
 counter! {
-    /// The number of a write to disk. Writes are numbered in the order in which they were requested.
+    /// The sequence number of a disk write. Writes are numbered in the order in which they were requested.
     WriteSeq
 }
 counter! {
-    /// The number of a file task that the agent gave to its owner, in order.
+    /// The sequence number of a file task. A file task is a file operation that the driver performs for the agent.
     JobId
 }
 counter! {
-    /// The number of one run of a health check, in order.
+    /// The sequence number of one run of a health check.
     CheckRunId
 }
 counter! {
-    /// The number of a remotely executed command on this agent, in the order in which the agent learned of the jobs.
+    /// The sequence number of a remote execution command on this agent. The agent numbers commands in the order in
+    /// which it learns of their jobs.
     RunId
 }
 counter! {
-    /// The number of a call that an agent makes on its own cluster.
+    /// The ID of an internal call, which the agent itself makes to its cluster.
     InternalCallId
 }
 counter! {
-    /// The number of a round of heartbeats, counted from 1 by each leader. If a quorum answers a round, the leader
-    /// still led when the round began.
+    /// The number of a heartbeat round. Each leader counts from 1. If a quorum acknowledges a round, the sender was
+    /// still the leader when that round began.
     Round
 }
 counter! {
-    /// The incarnation of a member of the gossip pool (SWIM, section 4.2). Only the member itself raises it, and claims
-    /// about a lower one are outdated.
+    /// The incarnation number of a gossip member (SWIM, section 4.2). Only the member itself increases this number. A
+    /// claim about the member is outdated if it has a lower incarnation.
     Incarnation
 }
 counter! {
-    /// A Lamport time (1978): later than everything that its author knew of. 0 is before everything.
+    /// A Lamport timestamp (Lamport, 1978). A new timestamp is greater than every timestamp that its creator has seen.
+    /// The value 0 precedes all events.
     LamportTime
 }
 
-/// The stable identifier of a server in raft: a UUID that is stored in its data directory, so that a server that
-/// returns at another address is still the same one.
+/// The stable identifier of a server in raft. The UUID is stored in the server's data directory, so the server keeps
+/// its identity if its address changes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PeerId(pub Uuid);
 
@@ -120,7 +122,7 @@ impl fmt::Debug for PeerId {
 pub struct SessionId(pub Uuid);
 
 impl SessionId {
-    /// Parses what the API takes for the ID of a session; see [`parse_uuid`].
+    /// Parses a session ID as the API accepts it, or returns `None` if it is invalid. See [`parse_uuid`].
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         text.parse().ok()
@@ -141,28 +143,31 @@ impl fmt::Display for SessionId {
     }
 }
 
-/// Why a text is no UUID, in the words of Consul's index.
+/// The error returned when a string is not a valid UUID. The messages match Consul's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum UuidError {
-    /// It has another length.
+    /// The string is not 36 bytes long.
     #[error("UUID must be 36 characters")]
     Length,
-    /// It has more hyphens than a UUID.
+    /// The string has more than four hyphens.
     #[error("UUID should have maximum of 4 \"-\"; got {0}")]
     Hyphens(usize),
-    /// Its digits make no whole bytes.
+    /// The string has an odd number of digits.
     #[error("Input (without hyphens) must be even length")]
     HalfByte,
-    /// It has a byte that is no hexadecimal digit.
+    /// The string contains a byte that is not a hexadecimal digit.
     #[error("Invalid UUID: encoding/hex: invalid byte: U+{0:04X} {quoted:?}", quoted = char::from(*.0))]
     Digit(u8),
 }
 
-/// Parses a UUID as Consul's index does: 36 characters, of which the digits count, wherever the hyphens are. With fewer
-/// than four hyphens there are more digits than a UUID has. That is no error, but names nothing: the result is nil.
+/// Parses a UUID in the same way as Consul's state store. The text must be 36 characters long, and the positions of the
+/// hyphens do not matter.
+///
+/// A text with fewer than four hyphens has too many digits for a UUID, but is not an error. It yields the nil UUID,
+/// which matches no object.
 ///
 /// # Errors
-/// Fails if the text is no UUID.
+/// Fails if the text has the wrong length, more than four hyphens, an odd number of digits, or an invalid digit.
 pub fn parse_uuid(text: &str) -> Result<Uuid, UuidError> {
     if text.len() != 36 {
         return Err(UuidError::Length);
@@ -186,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_digits_of_a_uuid_count_and_too_many_name_nothing() {
+    fn hyphen_positions_are_ignored_and_extra_digits_give_nil() {
         let text = "adf4238a-882b-9ddc-4a9d-5b6758e4159e";
         assert_eq!(SessionId::parse(text).map(|s| s.to_string()).as_deref(), Some(text));
         assert_eq!(SessionId::parse("ADF4238A882b9ddc-4a9d-5b67-58e4-159e"), SessionId::parse(text));
@@ -196,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_uuid_is_refused_in_consuls_words() {
+    fn invalid_uuid_is_rejected_with_consuls_message() {
         for (text, why) in [
             ("", "UUID must be 36 characters"),
             ("nosuch", "UUID must be 36 characters"),

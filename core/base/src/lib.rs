@@ -1,6 +1,7 @@
-//! The common ground of Lictor's state machines: [identifiers](id), [time] as a number, a [seeded random
-//! generator](rng), [Go's durations](duration), a [bounded codec](codec), [how far the numbers of others are
-//! followed](bounds), [who may open a connection](admission), and [marks](reach) of what simulations should reach. Nothing here reads a clock, a disk or the operating system.
+//! Building blocks shared by Lictor's state machines: [identifiers](id), [time] as a plain number, a [seeded random
+//! generator](rng), [durations in Go's notation](duration), a [size-limited codec](codec), [limits on counters received
+//! from peers](bounds), [connection limits](admission), and [coverage marks](reach) for simulations. Nothing in this
+//! crate reads a clock or a disk, or calls the operating system.
 
 pub mod admission;
 pub mod bounds;

@@ -1,6 +1,7 @@
-//! Marks of branches that simulations should reach. One that no seed reaches is never checked, whatever the checkers can do.
+//! Coverage marks for branches that simulations should reach. If no simulation seed reaches a branch, the simulator's
+//! checkers never test that branch.
 //!
-//! Put [`reached!`](crate::reached) where something rare happens, with a sentence about it:
+//! Put [`reached!`](crate::reached) in a rarely taken branch, with a sentence that describes the branch:
 //!
 //! ```
 //! # let is_cut_off = true;
@@ -10,7 +11,7 @@
 //! assert!(lictor_base::reach::marks()["a follower truncates entries of a former leader"]);
 //! ```
 //!
-//! A mark costs one load from memory, and changes nothing that the engine does.
+//! A mark costs one memory load and does not affect the engine's behavior.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,19 +35,19 @@ impl Mark {
 
     #[inline]
     pub fn reach(&self) {
-        // Threads that only read it do not disturb each other.
+        // Load before storing, so that threads do not contend for the cache line once the flag is set.
         if !self.reached.load(Ordering::Relaxed) {
             self.reached.store(true, Ordering::Relaxed);
         }
     }
 }
 
-/// All marks of the program, collected by the linker.
+/// All marks in the program, collected by the linker.
 #[doc(hidden)]
 #[linkme::distributed_slice]
 pub static MARKS: [Mark];
 
-/// Marks a branch: see [`reach`](crate::reach).
+/// Marks a branch that simulations should reach. See [`reach`](crate::reach).
 #[macro_export]
 macro_rules! reached {
     ($name:expr) => {{
@@ -57,7 +58,8 @@ macro_rules! reached {
     }};
 }
 
-/// Returns the marks of the program by name, and whether this process has reached them. Of branches with the same name, one is enough.
+/// Returns the name of every mark, and whether this process has reached the mark. If several marks share a name,
+/// reaching any one of them counts.
 #[must_use]
 pub fn marks() -> BTreeMap<&'static str, bool> {
     let mut marks = BTreeMap::new();

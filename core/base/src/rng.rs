@@ -1,4 +1,4 @@
-//! A seeded random generator: the same numbers on every machine and in every build.
+//! A seeded random number generator that produces the same numbers on every machine and in every build.
 
 use rand::rngs::ChaCha8Rng;
 use rand::{Rng as _, SeedableRng as _};
@@ -6,11 +6,11 @@ use uuid::Uuid;
 
 use crate::time::Duration;
 
-/// A seeded ChaCha8 generator. `StdRng` would not do, because its documentation allows it to change the algorithm.
+/// A seeded ChaCha8 generator. `StdRng` is unsuitable because its algorithm may change between releases.
 #[derive(Debug)]
 pub struct Rng(ChaCha8Rng);
 
-/// A clone draws the same numbers as the original does from then on.
+/// A clone produces the same sequence as the original from that point on.
 impl Clone for Rng {
     fn clone(&self) -> Self {
         Self(ChaCha8Rng::deserialize_state(&self.0.serialize_state()))
@@ -18,28 +18,28 @@ impl Clone for Rng {
 }
 
 impl Rng {
-    /// Creates a generator whose every draw is a function of `seed`.
+    /// Creates a generator whose output is determined entirely by `seed`.
     #[must_use]
     pub fn seeded(seed: u64) -> Self {
         Self(ChaCha8Rng::seed_from_u64(seed))
     }
 
-    /// Creates a generator from 32 random bytes, for streams in which no draw may occur twice anywhere: of 64-bit seeds,
-    /// two among a few billion runs would be equal.
+    /// Creates a generator from 32 random bytes. Use this function if the output must never repeat across runs. With
+    /// 64-bit seeds, a collision would be likely after a few billion runs.
     #[must_use]
     pub fn from_entropy(entropy: [u8; 32]) -> Self {
         Self(ChaCha8Rng::from_seed(entropy))
     }
 
-    /// Creates a generator for secrets, which cannot be guessed by trying all seeds. Without entropy, all zeros, it is
-    /// that of [`seeded`](Self::seeded).
+    /// Creates a generator for secrets. An attacker cannot guess its output by trying all 64-bit seeds. If `entropy` is
+    /// all zeros, this function is equivalent to [`seeded`](Self::seeded).
     #[must_use]
     pub fn seeded_with_entropy(seed: u64, entropy: [u8; 32]) -> Self {
         let key = ChaCha8Rng::seed_from_u64(seed).get_seed();
         Self::from_entropy(std::array::from_fn(|at| key[at] ^ entropy[at]))
     }
 
-    /// Fills an array with random bytes.
+    /// Returns an array of random bytes.
     pub fn bytes<const N: usize>(&mut self) -> [u8; N] {
         let mut bytes = [0; N];
         self.0.fill_bytes(&mut bytes);
@@ -51,21 +51,21 @@ impl Rng {
         self.0.next_u64()
     }
 
-    /// Returns a number below `bound`, which must not be 0.
+    /// Returns a random number less than `bound`, which must not be 0.
     ///
-    /// It multiplies and shifts: the bias is below 2⁻³² for every bound that is used here, and one draw is always
-    /// enough, so that streams stay easy to follow.
+    /// This method uses a multiplication and a shift instead of rejection sampling. The bias is below 2⁻³² for every
+    /// bound that Lictor uses. Each call consumes exactly one random number, which keeps the sequence easy to follow.
     pub fn below(&mut self, bound: u64) -> u64 {
         assert!(bound > 0, "the upper bound must be greater than 0");
         ((u128::from(self.u64()) * u128::from(bound)) >> 64) as u64
     }
 
-    /// Returns true once in `n` times.
+    /// Returns `true` with a probability of one in `n`.
     pub fn one_in(&mut self, n: u64) -> bool {
         self.below(n) == 0
     }
 
-    /// Returns a duration from `low` up to, but not including, `high`; `low` if the range is empty.
+    /// Returns a random duration in the range `low..high`, or `low` if the range is empty.
     pub fn duration(&mut self, low: Duration, high: Duration) -> Duration {
         let span = u64::try_from(high.saturating_sub(low).as_nanos()).unwrap_or(u64::MAX);
         if span == 0 { low } else { low + Duration::from_nanos(self.below(span)) }
@@ -82,9 +82,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seed_gives_the_same_stream_for_ever() {
+    fn seeded_stream_never_changes() {
         let mut rng = Rng::seeded(1);
-        // Another generator would make every recorded seed of the simulator worthless.
+        // Changing the generator would invalidate every recorded simulator seed.
         assert_eq!(rng.u64(), 0x6709_4cea_8ca4_0db1);
         rng.uuid();
         assert_eq!(rng.u64(), 0x3825_a7dc_6308_0d42);

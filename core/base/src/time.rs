@@ -1,4 +1,5 @@
-//! Time in the core: nanoseconds on the owner's monotonic clock, passed in with every input.
+//! Time types for the state machines. Time is measured in nanoseconds on the driver's monotonic clock, and is passed in
+//! with every input.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,36 +9,36 @@ pub use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// A point on the owner's monotonic clock, in nanoseconds since that clock began. Points of two agents cannot be
-/// compared, and are never sent.
+/// A point in time on the driver's monotonic clock, in nanoseconds since that clock started. Instants from different
+/// agents are not comparable, and are never sent over the network.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Instant(u64);
 
 impl Instant {
-    /// The beginning of the clock.
+    /// The instant at which the clock started.
     pub const ZERO: Self = Self(0);
-    /// A deadline that never comes, later than every other point.
+    /// A deadline that is never reached. It is later than every other instant.
     pub const NEVER: Self = Self(u64::MAX);
 
-    /// Returns the point `nanos` nanoseconds after the clock began.
+    /// Returns the instant `nanos` nanoseconds after the clock started.
     #[must_use]
     pub const fn from_nanos(nanos: u64) -> Self {
         Self(nanos)
     }
 
-    /// Returns the point `millis` milliseconds after the clock began.
+    /// Returns the instant `millis` milliseconds after the clock started.
     #[must_use]
     pub const fn from_millis(millis: u64) -> Self {
         Self(millis.saturating_mul(1_000_000))
     }
 
-    /// Returns the nanoseconds since the clock began.
+    /// Returns the number of nanoseconds since the clock started.
     #[must_use]
     pub const fn as_nanos(self) -> u64 {
         self.0
     }
 
-    /// Returns the earlier of two deadlines, each of which may be missing.
+    /// Returns the earlier of two optional deadlines.
     #[must_use]
     pub fn earlier(first: Option<Self>, second: Option<Self>) -> Option<Self> {
         match (first, second) {
@@ -46,7 +47,7 @@ impl Instant {
         }
     }
 
-    /// Returns the time that has passed since `earlier`; zero if that is still to come.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than `self`.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
@@ -78,9 +79,9 @@ impl fmt::Display for Instant {
     }
 }
 
-/// An ordered set of deadlines, one for each key. Setting a key again moves its deadline.
+/// An ordered set of deadlines, with at most one per key. Setting a key again replaces its deadline.
 ///
-/// Invariant: `by_time` holds exactly the pairs of `by_key`, reversed.
+/// Invariant: `by_time` holds exactly the same pairs as `by_key`, with the key and the time swapped.
 #[derive(Clone, Debug)]
 pub struct Deadlines<K> {
     by_time: BTreeSet<(Instant, K)>,
@@ -120,7 +121,7 @@ impl<K: Ord + Clone> Deadlines<K> {
         self.by_time.first().map(|(at, _)| *at)
     }
 
-    /// Removes and returns one key whose deadline has come, the earliest first.
+    /// Removes and returns the key with the earliest deadline, if that deadline is at or before `now`.
     pub fn pop_due(&mut self, now: Instant) -> Option<K> {
         if self.next()? > now {
             return None;

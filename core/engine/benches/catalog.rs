@@ -1,5 +1,5 @@
-//! What a question about one service costs: 1,000 instances among those of 10,000 services, each with a check, on 1,000
-//! nodes; and what it costs to write to another service.
+//! Benchmarks a health query for one service, and a write to an unrelated service. The queried service has 1,000
+//! instances. The catalog has 1,000 nodes and 10,000 other services, and every instance has a check.
 //!
 //!     cargo bench -p lictor-core --bench catalog
 
@@ -12,7 +12,7 @@ use lictor_core::id::Index;
 use lictor_core::store::{Command, Store};
 
 const NODES: u64 = 1000;
-const OTHERS: u64 = 10_000;
+const OTHER_SERVICES: u64 = 10_000;
 
 fn registration(node: u64, service: &str, id: &str, output: String) -> Command {
     let check = |id: String, service_id: &str, output| Check {
@@ -37,7 +37,7 @@ fn store() -> Store {
     for n in 0..NODES {
         store.apply(store.index().next(), registration(n, "web", "web", String::new()));
     }
-    for n in 0..OTHERS {
+    for n in 0..OTHER_SERVICES {
         let name = format!("other-{n:05}");
         store.apply(store.index().next(), registration(n % NODES, &name, &name, String::new()));
     }
@@ -61,9 +61,9 @@ fn catalog(criterion: &mut Criterion) {
     criterion.bench_function("a write to another service", |bencher| {
         bencher.iter(|| {
             let Index(index) = store.index().next();
-            let name = format!("other-{:05}", index % OTHERS);
+            let name = format!("other-{:05}", index % OTHER_SERVICES);
             let view = store.clone();
-            store.apply(Index(index), registration(index % OTHERS % NODES, &name, &name, index.to_string()));
+            store.apply(Index(index), registration(index % OTHER_SERVICES % NODES, &name, &name, index.to_string()));
             view
         });
     });

@@ -1,5 +1,6 @@
-//! The processor time of one very large change of a store with a million keys, with and without its backlog. No write
-//! is applied meanwhile. It needs Linux, whose scheduler counts the time.
+//! Measures the CPU time of one very large change. The store has a million keys, and cannot apply any other write
+//! during the change. The benchmark runs with and without the store's backlog, which spreads the work over several
+//! steps. The benchmark requires Linux, because it reads the scheduler's statistics.
 //!
 //!     cargo bench -p lictor-core --bench large_changes
 
@@ -19,7 +20,7 @@ fn apply(store: &mut Store, command: Command) {
     store.apply(store.index().next(), command).response.expect("a valid command");
 }
 
-/// Returns a store with four trees of equal size. One session has locked all keys of `0/`.
+/// Returns a store with four key prefixes of equal size. One session has locked all keys under `0/`.
 fn store() -> Store {
     let mut store = Store::default();
     let node = Node { name: "n".to_owned(), address: "10.0.0.1".to_owned(), ..Node::default() };
@@ -57,7 +58,7 @@ fn main() {
         ("end a session with 250,000 locks", Command::DestroySession { id: SESSION, expired: false }),
     ] {
         let [with, without] = [Limits::default().large_change, usize::MAX].map(|large_change| {
-            // The rows are shared, as they are with a published view.
+            // The clone shares its rows with `full`, just as a real store shares its rows with a published view.
             let mut store = full.clone();
             store.sweep(Sweeping { large_change, ..Sweeping::default() });
             let start = processor_time();

@@ -1,4 +1,4 @@
-//! What it costs to write and to read the image of a store: 100,000 keys of 1 KiB.
+//! Benchmarks encoding and decoding the snapshot of a store with 100,000 keys of 1 KiB each.
 //!
 //!     cargo bench -p lictor-core --bench snapshot
 
@@ -18,7 +18,7 @@ const PIECE_BYTES: usize = 256 << 10;
 fn store() -> Store {
     let mut store = Store::default();
     for n in 0..KEYS {
-        // An odd multiplier walks all of them in a scattered order, as a log does.
+        // The prime multiplier visits every key in a scattered order, as a real log would.
         let key = Bytes::from(format!("some/where/{:08}", n * 7_919 % KEYS));
         let value = Bytes::from(vec![n as u8; VALUE_BYTES]);
         store.apply(Index(n + 1), Command::Put { key, value, flags: n, mode: Mode::Set }.into());
@@ -39,7 +39,7 @@ fn snapshot(criterion: &mut Criterion) {
         pieces.iter().for_each(|piece| decoder.feed(piece).expect("a sound piece"));
         decoder.finish().expect("a whole image")
     };
-    // What was read is dropped outside of the measurement.
+    // Drop the decoded store outside the measurement.
     group.bench_function("decode", |bencher| bencher.iter_with_large_drop(decode));
     group.bench_function("one piece from the middle", |bencher| {
         let mut middle = encoder();

@@ -1,4 +1,5 @@
-//! Three agents in one thread, with instant disks and links: what the engine itself costs per write, without any I/O.
+//! Benchmarks the engine's own cost per write, without I/O. All agents run in one thread, and their disks and network
+//! links have no latency.
 //!
 //!     cargo bench -p lictor-core
 
@@ -45,7 +46,7 @@ impl Cluster {
         self.agents.iter().find(|(_, agent)| agent.raft().is_leader()).map(|(address, _)| *address)
     }
 
-    /// Feeds each agent all that waits for it, drains it, and goes on until nothing waits any more.
+    /// Feeds each agent its queued inputs and drains its outputs, until no inputs remain.
     fn run(&mut self) {
         while let Some((to, _)) = self.inputs.front() {
             let (to, mut rest) = (*to, VecDeque::new());
@@ -78,7 +79,7 @@ impl Cluster {
         }
     }
 
-    /// `writes` puts that arrive together; all are answered.
+    /// Submits `writes` puts as one batch and runs until all are answered.
     fn put(&mut self, writes: u64) {
         let leader = self.leader().expect("a leader was elected");
         let before = self.replies;

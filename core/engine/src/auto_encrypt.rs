@@ -1,12 +1,12 @@
-//! The decisions of `auto_encrypt`, with which servers issue TLS certificates to client agents.
+//! The logic of `auto_encrypt`, which lets servers issue TLS certificates to client agents.
 //!
-//! A client agent finds the [`servers`] through gossip and sends one of them a [`CertificateRequest`]. The server checks
-//! the [names](CertificateRequest::names), [authorizes](CertificateRequest::authorization) the token, applies the
-//! [`SigningRate`] and sends an [`Answer`]. The [`Schedule`] tells the client agent when to ask again. Keys, signatures
-//! and connections are the owner's job.
+//! A client agent finds the [`servers`] through gossip and sends one of them a [`CertificateRequest`]. The server
+//! checks the [names](CertificateRequest::names), [authorizes](CertificateRequest::authorization) the token, applies
+//! the [`SigningRate`] and sends an [`Answer`]. The [`Schedule`] determines when the client agent sends its next
+//! request. The driver handles keys, signatures and connections.
 //!
-//! A request is not a PKCS#10 signing request. It has a bare public key and two lists of names, so the requester cannot
-//! influence any other part of the certificate.
+//! A request is not a PKCS#10 signing request. It supplies only a bare public key and two lists of names. The requester
+//! therefore cannot influence any other part of the certificate.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -21,19 +21,20 @@ use crate::peers::server_info::{ROLE, ROLE_OF_SERVERS};
 use crate::rng::Rng;
 use crate::time::{Duration, Instant};
 
-/// The most bytes of an encoded request or answer.
+/// The maximum size of an encoded request or answer, in bytes.
 pub const MAX_MESSAGE_BYTES: usize = 64 << 10;
 
-/// The most DNS names in a request, and also the most IP addresses.
+/// The maximum number of DNS names in a request. The same limit applies to IP addresses.
 pub const MAX_NAMES: usize = 64;
 
-/// The most gossip keys whose possession a request proves.
+/// The maximum number of gossip key proofs in a request.
 pub const MAX_KEY_PROOFS: usize = 64;
 
-/// The most certificates that a server signs per second.
+/// The maximum number of certificates that a server signs per second.
 pub const SIGNATURES_PER_SECOND: u32 = 50;
 
-/// The longest lifetime that a client agent accepts in an answer. A huge value would overflow its renewal timer.
+/// The longest certificate lifetime that a client agent accepts. A huge lifetime would overflow the agent's renewal
+/// timer.
 const MAX_LIFETIME: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// The size of an uncompressed point on the curve P-256.
@@ -50,7 +51,7 @@ pub struct Names {
 }
 
 impl Names {
-    /// Validates and normalizes the names that a client agent wants in a cluster with this DNS domain.
+    /// Validates and normalizes the names that a client agent requests. `domain` is the cluster's DNS domain.
     ///
     /// # Errors
     /// Fails if there are too many names, or if a name is malformed, is a wildcard, or is reserved for servers.
@@ -76,7 +77,8 @@ fn normalize(name: &str) -> String {
     name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase()
 }
 
-/// Returns why a client agent may not have a normalized name. `suffix` is the cluster's domain with a leading dot.
+/// Checks whether a client agent may use this normalized name. Returns the reason if it may not, and `None` otherwise.
+/// `suffix` is the cluster's domain with a leading dot.
 fn flaw(name: &str, suffix: &str) -> Option<&'static str> {
     let is_label = |label: &str| {
         (1..=63).contains(&label.len()) && label.bytes().all(|c| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_'))
@@ -109,7 +111,8 @@ pub struct CertificateRequest {
 }
 
 impl CertificateRequest {
-    /// Returns the request of the client agent with this configuration. It uses the agent token, or else the default token.
+    /// Creates the request for a client agent with this configuration. The request uses the agent token if one is set,
+    /// and the default token otherwise.
     #[must_use]
     pub fn new(config: &Config, wanted: Names, public_key: Vec<u8>, mut key_proofs: Vec<[u8; 32]>) -> Self {
         let token = config.acl.agent_token.as_ref().or(config.acl.token.as_ref()).cloned().unwrap_or_default();
@@ -137,10 +140,10 @@ impl CertificateRequest {
         codec::decode(bytes).ok().filter(is_valid).ok_or_else(|| "the certificate request is malformed".to_owned())
     }
 
-    /// Returns all names of the certificate that a server in this datacenter and domain issues.
+    /// Returns all names to put in the certificate. `datacenter` and `domain` are those of the signing server.
     ///
     /// # Errors
-    /// Fails as [`Names::new`] does.
+    /// Fails in the same cases as [`Names::new`].
     pub fn names(&self, datacenter: &str, domain: &str) -> Result<Names, String> {
         let mut names = Names::new(&self.wanted.dns, &self.wanted.ips, domain)?;
         names.dns.extend([normalize(&format!("client.{datacenter}.{domain}")), "localhost".to_owned()]);
@@ -152,11 +155,12 @@ impl CertificateRequest {
         Ok(names)
     }
 
-    /// Returns the call that must succeed on the server before the server signs the certificate.
+    /// Returns the call that authorizes this request. The server signs the certificate only if the call succeeds.
     #[must_use]
     pub fn authorization(&self) -> Call {
         let mut call = Call::new(agent::Request::AuthorizeCertificate(self.node.clone()));
-        // A call without a token would count as the owner's, and one with an empty token would get the server's default token.
+        // A call without a token would be treated as coming from the driver, and a call with an empty token would get
+        // the server's default token.
         call.token = Some(if self.token.is_empty() { acl::ANONYMOUS.to_owned() } else { self.token.clone() });
         call
     }
@@ -168,12 +172,12 @@ impl CertificateRequest {
 pub enum Answer {
     /// The server has issued a certificate.
     Issued {
-        /// The certificate and those that prove its origin, in DER format.
+        /// The certificate followed by its issuer chain, in DER format.
         chain: Vec<Vec<u8>>,
         /// The time until the certificate expires.
         lifetime: Duration,
     },
-    /// The server has refused the request for this reason.
+    /// The server rejected the request for this reason.
     Refused(String),
 }
 
@@ -187,7 +191,7 @@ impl Answer {
     /// Decodes an answer, and returns the chain and the lifetime of the certificate.
     ///
     /// # Errors
-    /// Fails with the reason of a refusal, or if the bytes are not an answer.
+    /// Fails if the bytes are not a valid answer. If the server rejected the request, fails with the server's reason.
     pub fn decode(bytes: &[u8]) -> Result<(Vec<Vec<u8>>, Duration), String> {
         match codec::decode(bytes) {
             Ok(Self::Issued { chain, lifetime }) => Ok((chain, lifetime.min(MAX_LIFETIME))),
@@ -197,10 +201,10 @@ impl Answer {
     }
 }
 
-/// A server's limit on signatures: a leaky bucket that holds one second's worth.
+/// A server's rate limiter for signing certificates. It is a leaky bucket that holds one second's worth of signatures.
 #[derive(Clone, Debug, Default)]
 pub struct SigningRate {
-    /// The time at which the bucket is empty.
+    /// The time at which the bucket will be empty.
     drained_at: Instant,
 }
 
@@ -220,7 +224,7 @@ impl SigningRate {
     }
 }
 
-/// Returns the addresses of the live servers of a datacenter, starting at a random one.
+/// Returns the addresses of a datacenter's live servers, rotated to start at a random server.
 #[must_use]
 pub fn servers(members: &[Member], datacenter: &str, rng: &mut Rng) -> Vec<SocketAddr> {
     let address = |member: &Member| {
@@ -235,31 +239,32 @@ pub fn servers(members: &[Member], datacenter: &str, rng: &mut Rng) -> Vec<Socke
     found
 }
 
-/// The pauses between a client agent's attempts to get a certificate.
+/// The delays between a client agent's attempts to get a certificate.
 #[derive(Clone, Debug, Default)]
 pub struct Schedule {
     /// The number of consecutive attempts in which no server was known.
     searches: u32,
-    /// The number of attempts since the last success in which all servers failed.
+    /// The number of failed attempts since the last success. An attempt counts as failed if it failed on every server.
     failures: u32,
 }
 
 impl Schedule {
-    /// Returns the time until renewal: between 60 and 90 % of the lifetime, and at least a second. The spread keeps agents
-    /// that started together from renewing together.
+    /// Returns the time until renewal: between 60 and 90% of the lifetime, and at least one second. The jitter spreads
+    /// out the renewals of agents that started together.
     pub fn after_success(&mut self, lifetime: Duration, rng: &mut Rng) -> Duration {
         *self = Self::default();
         rng.duration(lifetime / 10 * 6, lifetime / 10 * 9).max(Duration::from_secs(1))
     }
 
-    /// Returns the pause after all servers have failed. It doubles up to ten seconds.
+    /// Returns the backoff after all servers have failed. The backoff doubles each time, up to ten seconds.
     pub fn after_failure(&mut self, rng: &mut Rng) -> Duration {
         self.searches = 0;
         let longest = backoff(&mut self.failures, Duration::from_millis(250), Duration::from_secs(10));
         rng.duration(longest / 2, longest)
     }
 
-    /// Returns the pause while gossip knows no server. It doubles up to a second.
+    /// Returns the backoff to use when gossip has not found any server yet. The backoff doubles each time, up to one
+    /// second.
     pub fn without_servers(&mut self) -> Duration {
         backoff(&mut self.searches, Duration::from_millis(20), Duration::from_secs(1))
     }
@@ -276,7 +281,7 @@ mod tests {
     use super::*;
     use crate::id::PeerId;
 
-    /// Returns a request as a modified client agent could send it, without the checks of [`Names::new`].
+    /// Builds a request that skips the checks of [`Names::new`]. A modified client agent could send such a request.
     fn request(dns: &[&str]) -> CertificateRequest {
         let config = Config::new(PeerId::default(), "c1", "10.0.0.1:8300".parse().unwrap());
         let wanted = Names { dns: dns.iter().map(|name| (*name).to_owned()).collect(), ips: Vec::new() };

@@ -1,4 +1,4 @@
-//! The configuration of an agent. Defaults are Consul's, unless a better value is known.
+//! The configuration of an agent. Defaults match Consul's unless a better value is known.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -18,34 +18,37 @@ use crate::raft::{self, Configuration};
 use crate::rules::acl::Enforced;
 use crate::time::{Duration, Instant};
 
-/// The build that agents gossip (tag `build`): the release of Consul whose API they implement, as tools read and
-/// compare it.
+/// The value of the `build` gossip tag. It names the Consul release whose API Lictor implements, because tools read and
+/// compare this tag.
 pub const COMPATIBLE_BUILD: &str = "1.10.0:lictor";
 
-/// Consul's port of the WAN pool.
+/// Consul's default port for the WAN pool.
 const WAN_PORT: u16 = 8302;
 
-/// The tag with a server's port in the pool of all datacenters' servers.
+/// The gossip tag that holds a server's port in the WAN pool.
 pub const WAN_PORT_TAG: &str = "wan_join_port";
 
-/// The tag with its address there, if that is another one than in its datacenter's pool.
+/// The gossip tag that holds a server's WAN address, if that address differs from its LAN address.
 pub const WAN_ADDRESS_TAG: &str = "wan_join_addr";
 
-/// The tag with the ID of a server's datacenter, once all its servers have the same one. It tells a datacenter from another one that
-/// takes its name.
+/// The gossip tag that holds the ID of a server's datacenter. The tag is set once all servers of the datacenter agree
+/// on the ID. The ID distinguishes two datacenters that use the same name.
 pub const DATACENTER_ID_TAG: &str = "dc_id";
 
-/// The tag with that ID until then, in the datacenter's own pool.
+/// The LAN gossip tag that holds the proposed datacenter ID until all servers agree on it.
 pub const PROPOSED_DATACENTER_ID_TAG: &str = "dc_id_proposed";
 
-/// The tag of servers without a disk (`-dev`) in the pool of all datacenters' servers: once they are gone, so is their datacenter.
+/// The WAN gossip tag that marks servers without a disk (`-dev`). When such servers stop, their datacenter ceases to
+/// exist.
 pub const IN_MEMORY_TAG: &str = "in_memory";
 
-/// The mark, in the list of members that clients get, of a server that is not of the datacenter that it names. No member has it by itself.
+/// The tag that marks a server that wrongly claims to be in a datacenter. The tag appears only in the member lists that
+/// clients receive, and is never gossiped.
 pub const OTHER_DATACENTER_TAG: &str = "dc_other";
 
-/// The tag that says whether a member takes part in remote execution: `1` or `0`. It is absent if only the servers can
-/// tell, as under access control for an agent without a token. Consul has no such tag, so clients see it on request only.
+/// The gossip tag that indicates whether a member has remote execution enabled: `1` or `0`. The tag is absent if the
+/// member cannot tell without asking the servers. This happens, for example, if access control is enabled and the agent
+/// has no token. Consul has no such tag, so clients see it only on request.
 pub const EXEC_TAG: &str = "exec";
 
 /// The configuration of an agent.
@@ -57,91 +60,93 @@ pub struct Config {
     pub name: String,
     /// The datacenter.
     pub datacenter: String,
-    /// The datacenter's ID, if it takes the place of a former one of its name; `None` for the one that its servers have agreed on.
+    /// An explicit datacenter ID. Set it if this datacenter replaces an earlier one with the same name. If it is
+    /// `None`, the servers use the ID that they have agreed on.
     pub datacenter_id: Option<Uuid>,
     /// The address at which peers reach this agent (Consul's server port, 8300).
     pub address: SocketAddr,
     /// Whether the agent is a server, which takes part in Raft. A client agent forwards its clients' calls to servers.
     pub server: bool,
-    /// Membership of the gossip pool.
+    /// The settings for the LAN gossip pool.
     pub gossip: Gossip,
-    /// Membership of the pool of all datacenters' servers; `None` if this agent knows no other datacenter.
+    /// The settings for the WAN gossip pool, or `None` if this agent does not join that pool.
     pub wan: Option<Wan>,
-    /// Services and checks of this agent.
+    /// The settings for this agent's services and checks.
     pub local: Local,
-    /// Remote execution.
+    /// The settings for remote execution.
     pub exec: Exec,
-    /// Access control.
+    /// The settings for access control.
     pub acl: Acl,
-    /// The initial members of the cluster, if this server may bootstrap it: with an empty log, they become the first
-    /// entry. Every bootstrapping server must have the very same members.
+    /// The initial members of the cluster, if this server may bootstrap the cluster. The list becomes the first entry
+    /// of an empty log. All bootstrapping servers must list exactly the same members.
     pub bootstrap: Option<Configuration>,
-    /// The settings of autopilot that a new cluster begins with; `None` for the defaults.
+    /// The initial autopilot settings of a new cluster, or `None` for the defaults.
     pub autopilot: Option<Autopilot>,
-    /// Timing and limits of Raft.
+    /// Raft's timing and limits.
     pub raft: raft::Options,
-    /// Sizes of the log's segments.
+    /// The sizes of the log's segments.
     pub wal: wal::Options,
-    /// When to take snapshots and compact the log.
+    /// The thresholds for taking snapshots and compacting the log.
     pub snapshots: Snapshots,
     /// Limits that keep memory bounded.
     pub limits: Limits,
-    /// Whether the agent now and then does something that is allowed at any time, and that hardly ever happens: it looks at a blocked query
-    /// that nothing has changed for, has a read go the long way, or takes a snapshot early. Only simulations want that;
-    /// [`raft::Options::rare_choices`] is the same for consensus.
+    /// Whether the agent occasionally takes rare but valid code paths on purpose. For example, it re-evaluates a
+    /// blocked query whose data has not changed, sends a read down the slow path, or takes a snapshot early. This is
+    /// meant only for simulations. [`raft::Options::rare_choices`] is the equivalent option for consensus.
     pub rare_choices: bool,
-    /// The newest version of the protocol that this agent admits to know. An older one than the build's keeps the way back to an earlier
-    /// release open.
+    /// The newest protocol version that this agent advertises. Set it below the build's version to allow a later
+    /// downgrade to an earlier release.
     pub protocol: Protocol,
     /// The settings that `/v1/agent/self` shows.
     pub settings: Settings,
 }
 
-/// Membership of the gossip pool: joining, bootstrapping and failure detection.
+/// The settings for the LAN gossip pool: joining, bootstrapping and failure detection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gossip {
-    /// The address at which others reach this agent's gossip (Consul's `serf_lan` port, 8301), by datagram and by
-    /// stream.
+    /// This agent's address for gossip datagrams and streams (Consul's `serf_lan` port, 8301).
     pub address: SocketAddr,
-    /// Timing and limits of the protocol.
+    /// The gossip protocol's timing and limits.
     pub options: gossip::Options,
-    /// The number of servers that bootstrap the cluster together once they have found each other; 0 if it is
-    /// bootstrapped in another way.
+    /// The number of servers that must find each other before they bootstrap the cluster together. It is 0 if the
+    /// cluster is bootstrapped another way.
     pub bootstrap_expect: u32,
-    /// The agents to join, tried until one answers. IP addresses or host names, each with or without a port.
+    /// The agents to join. They are tried until one responds. Each entry is an IP address or host name, with an
+    /// optional port.
     pub retry_join: Vec<String>,
     /// The time between two attempts to join.
     pub retry_interval: Duration,
-    /// The number of attempts before the agent gives up; 0 for no limit.
+    /// The number of join attempts before the agent gives up, or 0 for no limit.
     pub retry_max: u32,
-    /// Whether the agent rejoins the members of a previous run although it had left.
+    /// Whether a restarted agent rejoins the members that it knew before, even if it had left the cluster.
     pub rejoin_after_leave: bool,
     /// Whether the agent sends its network coordinate to the servers.
     pub send_coordinates: bool,
-    /// Encryption of the pool's packets.
+    /// The encryption settings for the pool's packets.
     pub encryption: Encryption,
 }
 
-/// The agents that the configuration names to be joined.
+/// The `retry_join` settings of a gossip pool.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Retry {
-    /// The agents, tried until one answers. IP addresses or host names, each with or without a port.
+    /// The agents to join. They are tried until one responds. Each entry is an IP address or host name, with an
+    /// optional port.
     pub join: Vec<String>,
     /// The time between two attempts.
     pub interval: Duration,
-    /// The number of attempts before the agent gives up; 0 for no limit.
+    /// The number of attempts before the agent gives up, or 0 for no limit.
     pub max: u32,
 }
 
-/// Membership of the pool of all datacenters' servers. Only servers are in it.
+/// The settings for the WAN gossip pool, which contains the servers of all datacenters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wan {
-    /// The address at which other datacenters reach this server's gossip (Consul's `serf_wan` port, 8302). They reach its
-    /// [`Config::address`] at the same IP address.
+    /// This server's address in the WAN pool (Consul's `serf_wan` port, 8302). Other datacenters gossip with the server
+    /// at this address. They also combine its IP address with the port in [`Config::address`] to reach the server.
     pub address: SocketAddr,
-    /// Timing and limits of the protocol.
+    /// The gossip protocol's timing and limits.
     pub options: gossip::Options,
-    /// The servers to join. One of any other datacenter is enough.
+    /// The servers to join. One server from any other datacenter is enough.
     pub retry: Retry,
 }
 
@@ -154,18 +159,18 @@ impl Wan {
     }
 }
 
-/// Encryption of gossip.
+/// The settings for gossip encryption.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Encryption {
-    /// The first key (`encrypt`). If the data directory has a keyring, that counts. Without either, packets are in plain
-    /// text.
+    /// The initial key (`encrypt`). A keyring in the data directory takes precedence. Without a key or a keyring,
+    /// packets are sent in plain text.
     pub key: Option<gossip::Key>,
-    /// Whether packets in plain text are dropped (`encrypt_verify_incoming`).
+    /// Whether incoming plain-text packets are dropped (`encrypt_verify_incoming`).
     pub verify_incoming: bool,
-    /// Whether packets are encrypted (`encrypt_verify_outgoing`).
+    /// Whether outgoing packets are encrypted (`encrypt_verify_outgoing`).
     pub verify_outgoing: bool,
-    /// 32 random bytes of the operating system, new ones at each start. An agent that encrypts is not safe without them
-    /// (see [`gossip::encryption`]), nor are the secrets of the tokens that it draws.
+    /// 32 random bytes from the operating system. The bytes must be fresh at each start. Without them, gossip
+    /// encryption (see [`gossip::encryption`]) is insecure, and so are the token secrets that the agent generates.
     pub entropy: [u8; 32],
 }
 
@@ -175,7 +180,7 @@ impl Default for Encryption {
     }
 }
 
-/// The most new members that one packet may bring: see [`gossip::Options::max_newcomers`].
+/// The maximum number of new members that one packet may introduce. See [`gossip::Options::max_newcomers`].
 const MAX_NEWCOMERS: usize = 64;
 
 impl Gossip {
@@ -199,63 +204,67 @@ impl Gossip {
         }
     }
 
-    /// Returns whom the configuration names to be joined.
+    /// Returns the pool's `retry_join` settings.
     #[must_use]
     pub fn retry(&self) -> Retry {
         Retry { join: self.retry_join.clone(), interval: self.retry_interval, max: self.retry_max }
     }
 }
 
-/// Services and checks of this agent, and their synchronization with the catalog.
+/// The settings for this agent's services and checks, and for their synchronization with the catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Local {
     /// The definitions in the configuration files.
     pub definitions: Definitions,
     /// Whether checks may run commands.
     pub script_checks: bool,
-    /// Who may register such checks through the API, if [`script_checks`](Self::script_checks) allows them at all.
+    /// The policy for registering script checks through the API. It applies only if
+    /// [`script_checks`](Self::script_checks) is enabled.
     pub api_scripts: ApiScripts,
-    /// The time between two full comparisons with the catalog in a cluster of up to 128 agents; every doubling of the
-    /// cluster adds as much again (Consul's minute). Zero disables any synchronization, for an agent that is to stay
-    /// silent, such as one whose messages a test counts.
+    /// The base interval between full synchronizations with the catalog (one minute, as in Consul). A cluster of up to
+    /// 128 agents uses the base interval. Each doubling of the cluster size adds one more base interval. Zero disables
+    /// synchronization entirely, for example in tests that count an agent's messages.
     pub sync_interval: Duration,
-    /// How long the synchronization of a check is deferred if only its output changed (`check_update_interval`,
-    /// Consul's five minutes). Zero synchronizes every change at once.
+    /// The delay before the agent synchronizes a change that affects only a check's output (`check_update_interval`,
+    /// five minutes as in Consul). Zero synchronizes every change immediately.
     pub output_interval: Duration,
-    /// The shortest interval between two runs of a check.
+    /// The minimum interval between two runs of a check.
     pub min_interval: Duration,
-    /// The time between two searches for services that have been critical for too long.
+    /// The interval between scans for services that have been critical for too long.
     pub reap_interval: Duration,
-    /// The shortest time for which a service must be critical before it is deregistered.
+    /// The minimum time for which a service must be critical before it is deregistered.
     pub min_deregister_after: Duration,
     /// The node's metadata in the catalog (`node_meta`).
     pub node_meta: Meta,
-    /// The address at which other datacenters reach this node (`advertise_addr_wan`), if it is not that of the gossip
-    /// pool.
+    /// The address at which other datacenters reach this node (`advertise_addr_wan`), if it differs from the LAN gossip
+    /// address.
     pub wan_address: Option<IpAddr>,
-    /// The time of day when the agent starts, since the beginning of 1970. Without it, the status of a TTL check from a
-    /// previous run stays valid however old it is, and no token can be given an expiry.
+    /// The wall-clock time at which the agent starts, as a duration since 1970. If this is `None`, tokens cannot have
+    /// an expiry time. In addition, a restart then restores the saved status of a TTL check, no matter how old that
+    /// status is.
     pub time_of_day: Option<Duration>,
-    /// The moment of [`time_of_day`](Self::time_of_day) on the agent's own clock. The agent sets it.
+    /// The instant on the agent's monotonic clock that corresponds to [`time_of_day`](Self::time_of_day). The agent
+    /// sets this field.
     pub time_of_day_at: Instant,
-    /// The number of checks that may run at the same time.
+    /// The maximum number of checks that run concurrently.
     pub probes: usize,
-    /// The number of services that can be registered.
+    /// The maximum number of registered services.
     pub services: usize,
-    /// The number of checks that can be registered.
+    /// The maximum number of registered checks.
     pub checks: usize,
 }
 
-/// The policy for checks that run commands and are registered through the API. Docker checks count as such.
+/// The policy for registering script checks, including Docker checks, through the API.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ApiScripts {
-    /// The caller needs `agent` write where rules for agents are enforced. This applies if neither setting is given.
+    /// The caller needs `agent:write` if agent rules are enforced. This is the policy when neither
+    /// `enable_script_checks` nor `enable_local_script_checks` is set.
     #[default]
     NeedAgentWrite,
-    /// The permission for the check's service or node is enough (`enable_script_checks`).
+    /// The caller needs only the permission for the check's service or node (`enable_script_checks`).
     Allowed,
-    /// Only configuration files may define them (`enable_local_script_checks`).
+    /// Only configuration files may define script checks (`enable_local_script_checks`).
     Refused,
 }
 
@@ -285,13 +294,13 @@ impl Config {
     /// Validates the agent's name and tags.
     ///
     /// # Errors
-    /// Returns a sentence for the operator.
+    /// Fails if the name or tags are invalid. The error's message is meant for the operator.
     pub fn check(&self) -> Result<(), gossip::BadIdentity> {
         self.identity().check()?;
         self.wan_identity().map_or(Ok(()), |identity| identity.check())
     }
 
-    /// Returns the time of day, since the beginning of 1970, if the owner has told it.
+    /// Returns the wall-clock time as a duration since 1970, if the driver provided the start time.
     pub(crate) fn time_of_day(&self, now: Instant) -> Option<Duration> {
         self.local.time_of_day.map(|time| time + now.since(self.local.time_of_day_at))
     }
@@ -302,8 +311,8 @@ impl Config {
         self.settings.ports.get("SerfWan").and_then(|port| u16::try_from(*port).ok()).unwrap_or(WAN_PORT)
     }
 
-    /// Returns the agent's identity in the gossip pool. It tells whoever runs commands there whether to expect an answer,
-    /// and the other servers where this one is in the pool of all datacenters' servers.
+    /// Returns the agent's identity in the LAN pool. The identity's tags advertise whether remote execution is enabled.
+    /// A server's tags also advertise its address in the WAN pool.
     #[must_use]
     pub fn identity(&self) -> gossip::Identity {
         let mut tags = self.tags();
@@ -320,7 +329,7 @@ impl Config {
         gossip::Identity { name: self.name.clone(), address: self.gossip.address, tags }
     }
 
-    /// Returns the server's identity in the pool of all datacenters' servers; `None` if it is not in it.
+    /// Returns the server's identity in the WAN pool, or `None` if the agent is not in that pool.
     #[must_use]
     pub fn wan_identity(&self) -> Option<gossip::Identity> {
         let wan = self.wan.as_ref().filter(|_| self.server)?;
@@ -331,13 +340,13 @@ impl Config {
         Some(gossip::Identity { name: self.wan_name(&self.name), address: wan.address, tags })
     }
 
-    /// Returns the name that a server of this datacenter has in the pool of all datacenters' servers.
+    /// Returns the name that a server of this datacenter has in the WAN pool.
     #[must_use]
     pub fn wan_name(&self, node: &str) -> String {
         format!("{node}.{}", self.datacenter)
     }
 
-    /// Returns the agent's tags. `port` is where peers reach a server.
+    /// Returns the gossip tags common to both pools. The `port` tag is the port at which peers reach a server.
     fn tags(&self) -> gossip::Tags {
         let id = self.id.0.to_string();
         let common = [
@@ -372,8 +381,8 @@ impl Config {
         tags
     }
 
-    /// Returns the configuration of a server with Consul's defaults that bootstraps nothing. Its gossip port is one
-    /// above its port for peers.
+    /// Returns a server configuration with Consul's defaults and without bootstrapping. Gossip uses the next port after
+    /// the one in `address`.
     #[must_use]
     pub fn new(id: PeerId, name: impl Into<String>, address: SocketAddr) -> Self {
         let datacenter = "dc1".to_owned();
@@ -403,69 +412,74 @@ impl Config {
     }
 }
 
-/// Access control, enabled by naming the datacenter that stores the tokens.
+/// The settings for access control. Access control is enabled if `datacenter` names the datacenter that stores the
+/// tokens.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Acl {
-    /// The datacenter whose servers store the tokens (`acl_datacenter`); `None` for no access control.
+    /// The datacenter whose servers store the tokens (`acl_datacenter`), or `None` to disable access control.
     pub datacenter: Option<String>,
-    /// The policy where no rule matches (`acl_default_policy`).
+    /// The policy that applies when no rule matches (`acl_default_policy`).
     pub by_default: DefaultPolicy,
-    /// The policy while a token cannot be resolved (`acl_down_policy`).
+    /// The policy that applies while a token cannot be resolved (`acl_down_policy`).
     pub when_down: DownPolicy,
-    /// A management token that the leader creates if it does not exist (`acl_master_token`).
+    /// A management token (`acl_master_token`). The leader creates this token if it does not exist.
     pub master_token: Option<String>,
-    /// The token for calls without one (`acl_token`); if absent, the anonymous token.
+    /// The default token for calls that carry no token (`acl_token`). If it is unset, such calls use the anonymous
+    /// token.
     pub token: Option<String>,
-    /// The token that the agent itself uses (`acl_agent_token`); if absent, [`Acl::token`].
+    /// The token that the agent itself uses (`acl_agent_token`). Defaults to [`Acl::token`].
     pub agent_token: Option<String>,
-    /// A token for this very agent, which works without any server (`acl_agent_master_token`).
+    /// A token that grants access to this agent even when no server is reachable (`acl_agent_master_token`).
     pub agent_master_token: Option<String>,
-    /// The management token with which the leader copies the tokens of another datacenter (`acl_replication_token`); `None` for no
-    /// copies.
+    /// The management token that the leader uses to replicate tokens from another datacenter (`acl_replication_token`).
+    /// `None` disables replication.
     pub replication_token: Option<String>,
-    /// The token for DNS queries (`acl.tokens.dns`); if absent, [`Acl::token`].
+    /// The token for DNS queries (`acl.tokens.dns`). Defaults to [`Acl::token`].
     pub dns_token: Option<String>,
-    /// The token for services and checks in configuration files that name none (`acl.tokens.config_file_service_registration`);
-    /// if absent, [`Acl::token`].
+    /// The default token for the services and checks in configuration files
+    /// (`acl.tokens.config_file_service_registration`). It applies if a definition has no token. Defaults to
+    /// [`Acl::token`].
     pub config_file_token: Option<String>,
-    /// The rules that are enforced besides those of Consul 0.7.
+    /// The rules that are enforced in addition to those of Consul 0.7.
     pub enforced: Enforced,
-    /// Time for which an agent that stores no tokens remembers what one allows (`acl_ttl`), if not the default.
+    /// How long a token's permissions are cached (`acl_ttl`), or `None` for the default. This setting applies to agents
+    /// that do not store the tokens themselves.
     pub ttl: Option<Duration>,
-    /// Whether requests are refused as Consul 1.10 refuses them, where 0.7 does not (`acl.enabled`): a key that may not be read is not
-    /// reported as missing, and the deregistration of what is unknown fails.
+    /// Whether requests fail explicitly, as in Consul 1.10, where Consul 0.7 returns no error (`acl.enabled`). If this
+    /// is set, a read of a forbidden key is denied instead of reporting a missing key. Deregistering an unknown item
+    /// also fails.
     pub refuses_openly: bool,
-    /// Whether tokens that clients give to the agent count after a restart (`acl.enable_token_persistence`).
+    /// Whether agent tokens that were set through the API survive a restart (`acl.enable_token_persistence`).
     pub persists_tokens: bool,
 }
 
-/// The policy where no rule matches.
+/// The policy that applies when no rule matches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DefaultPolicy {
-    /// Allows everything but the management of tokens.
+    /// Allows everything except token management.
     #[default]
     Allow,
-    /// Allows nothing.
+    /// Denies everything.
     Deny,
 }
 
-/// The policy while a token cannot be resolved.
+/// The policy that applies while a token cannot be resolved.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DownPolicy {
-    /// Allows everything but the management of tokens.
+    /// Allows everything except token management.
     Allow,
-    /// Allows nothing.
+    /// Denies everything.
     Deny,
-    /// Applies the policy that was last resolved; without one, allows nothing.
+    /// Uses the token's last cached policy, or denies everything if none is cached.
     #[default]
     ExtendCache,
 }
 
 impl Acl {
-    /// The default of [`ttl`](Self::ttl).
+    /// The default value of [`ttl`](Self::ttl).
     pub const TTL: Duration = Duration::from_secs(30);
 
-    /// Returns all kinds of the agent's tokens with their secrets. The secret of a token that is not set is empty.
+    /// Returns each kind of agent token with its secret. The secret is empty if the token is not set.
     pub(crate) fn agent_tokens(&self) -> impl Iterator<Item = (AgentToken, String)> {
         let tokens = [
             (AgentToken::Default, &self.token),
@@ -478,7 +492,7 @@ impl Acl {
         tokens.into_iter().map(|(which, secret)| (which, secret.clone().unwrap_or_default()))
     }
 
-    /// Replaces one of the agent's tokens. An empty secret takes it away.
+    /// Replaces one of the agent's tokens. An empty secret removes the token.
     pub(crate) fn set_token(&mut self, which: AgentToken, secret: &str) {
         let token = match which {
             AgentToken::Default => &mut self.token,
@@ -491,7 +505,7 @@ impl Acl {
         *token = (!secret.is_empty()).then(|| secret.to_owned());
     }
 
-    /// Returns whether only those who have the right to a service or node can register checks of it.
+    /// Returns whether registering a check requires permission for the check's service or node.
     #[must_use]
     pub fn guards_checks(&self) -> bool {
         self.is_on() && self.enforced.version_8 && self.by_default == DefaultPolicy::Deny
@@ -504,29 +518,31 @@ impl Acl {
     }
 }
 
-/// Remote execution of commands (`exec`).
+/// The settings for remote execution (`exec`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exec {
-    /// Whether the agent runs commands at all: whoever may write below the jobs' prefix may run anything as this
-    /// agent's user. Disabled by default, as in Consul since 0.8 (`disable_remote_exec`).
+    /// Whether the agent runs remote commands. If so, anyone who may write under the job prefix can run any command as
+    /// this agent's user. Disabled by default, as in Consul since 0.8 (`disable_remote_exec`).
     pub enabled: bool,
-    /// The number of jobs whose commands may run at the same time. Further ones wait.
+    /// The maximum number of commands that run concurrently. Further jobs are queued.
     pub jobs: usize,
-    /// The maximum output of one job in bytes. The rest is dropped, and a line in its place says so.
+    /// The maximum output of one job in bytes. Any excess is replaced by a truncation notice.
     pub output_bytes: u64,
-    /// The rate in bytes per second at which a job writes output to the store, after the first mebibyte; not zero. The
-    /// command waits meanwhile: all of the output goes through the servers' log, which others need too.
+    /// The maximum rate at which a job writes output to the store, in bytes per second. The rate must not be zero. The
+    /// first mebibyte is exempt. The limit exists because this output goes through the raft log, which all writes
+    /// share.
     pub output_rate: u32,
-    /// The number of bytes after which a job's output bypasses the log and goes directly to the agent that its
-    /// coordinator uses, if the job names one.
+    /// The output size threshold for direct streaming, in bytes. Once a job has produced this much output, it bypasses
+    /// the raft log and streams the rest directly to the coordinator's agent. This applies only if the job specifies an
+    /// inbox on that agent.
     pub direct_after: u64,
-    /// The rate in bytes per second at which one job sends output that way; not zero. The command waits meanwhile: the
-    /// agents have other things to do, too.
+    /// The maximum rate at which a job sends output over the direct stream, in bytes per second. The rate must not be
+    /// zero. The limit keeps the stream from crowding out the agents' other work.
     pub direct_rate: u32,
-    /// The size in bytes of the buffer for one job's output that a client of this agent has not fetched yet. All nodes
-    /// share it. At least 64 KiB.
+    /// The size of a job's output buffer, in bytes. The buffer holds the output until this agent's client fetches it.
+    /// All nodes of the job share the buffer. The minimum size is 64 KiB.
     pub inbox_bytes: usize,
-    /// The named commands, and whether the agent runs only those.
+    /// The named commands, and whether the agent rejects all other commands.
     pub commands: crate::api::exec::Commands,
 }
 
@@ -545,24 +561,24 @@ impl Default for Exec {
     }
 }
 
-/// When to take snapshots, and how much of the log to keep behind them.
+/// The settings that determine when to take snapshots and how much of the log to retain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshots {
-    /// A snapshot is due after this many entries since the last one (Consul's 8192, doubled), or …
+    /// The number of new log entries that triggers the next snapshot. The default is twice Consul's 8192.
     pub entries: u64,
-    /// … this many bytes of entries, but never before they take half of what the last snapshot took: so writing
-    /// snapshots never costs more than twice what writing the log does, however large the store is.
+    /// The total size of new log entries that triggers the next snapshot. Both this threshold and `entries` apply only
+    /// once the new entries have reached half the size of the last snapshot. Writing snapshots therefore costs at most
+    /// twice as much as writing the log, regardless of the store's size.
     pub bytes: u64,
-    /// The number of entries that stay in memory behind a snapshot, so that a follower that lags a little needs no
-    /// snapshot (Consul's 10240).
+    /// The number of log entries that stay in memory after a snapshot has covered them (10240, as in Consul). These
+    /// entries let a slightly lagging follower catch up without a snapshot.
     pub trailing_entries: u64,
-    /// The number of bytes of entries that stay in memory, beyond the trailing ones, for a follower that is catching
-    /// up.
+    /// The size limit for extra log entries that stay in memory while a follower is catching up. The trailing entries
+    /// do not count towards this limit.
     pub kept_bytes: usize,
-    /// The size in bytes of the pieces in which snapshots are written and sent. A single larger row makes a piece of
-    /// its own.
+    /// The chunk size for writing and sending snapshots, in bytes. A larger row gets its own chunk.
     pub piece_bytes: usize,
-    /// The number of pieces that may be in flight to one server.
+    /// The maximum number of chunks in flight to one server.
     pub inflight_pieces: u32,
 }
 
@@ -579,45 +595,51 @@ impl Default for Snapshots {
     }
 }
 
-/// Limits that keep memory bounded. A call beyond one of them is answered with a clear error.
+/// Limits that keep memory bounded. A call that exceeds a limit fails with a descriptive error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The size of a value in bytes (Consul's 512 KiB), at most [`Limits::MAX_VALUE_BYTES`].
+    /// The maximum size of a value in bytes (512 KiB, as in Consul). Must not exceed [`Limits::MAX_VALUE_BYTES`].
     pub value_bytes: usize,
-    /// The size of a key in bytes.
+    /// The maximum size of a key in bytes.
     pub key_bytes: usize,
-    /// The number of unanswered calls, without blocked queries.
+    /// The maximum number of unanswered calls, excluding blocked queries.
     pub open_calls: usize,
-    /// The number of blocked queries.
+    /// The maximum number of blocked queries.
     pub blocked_queries: usize,
-    /// The size in bytes of all entries that were proposed here and are not committed yet.
+    /// The maximum total size in bytes of the entries that this server has proposed but not yet committed.
     pub uncommitted_bytes: usize,
     /// How long a call waits for a leader (Consul's `RPCHoldTimeout`).
     pub leader_wait: Duration,
-    /// How long a forwarded call waits for the leader's answer, beyond the time for which it may block.
+    /// How long a forwarded call waits for the leader's answer. For a blocking query, the query's own wait time is
+    /// added.
     pub forward_wait: Duration,
-    /// The longest time for which a query may block, and the default.
+    /// The maximum time for which a query may block. This is also the default wait time.
     pub max_wait: Duration,
-    /// How long a server must be silent before the leader considers it dead and may replace it.
+    /// How long a server must be unresponsive before the leader considers it dead and may replace it.
     pub dead_after: Duration,
-    /// The number of operations in a transaction (Consul's 128).
+    /// The maximum number of operations in a transaction (128, as in Consul).
     pub txn_ops: usize,
-    /// The size in bytes of all keys, values and other texts of a transaction together: it is one log entry.
+    /// The maximum total size in bytes of a transaction's keys, values and other strings. A transaction is stored as a
+    /// single log entry.
     pub txn_bytes: usize,
-    /// The shortest TTL of a session (`session_ttl_min`, Consul's 10 s).
+    /// The minimum TTL of a session (`session_ttl_min`, 10 s as in Consul).
     pub session_ttl_min: Duration,
-    /// The longest TTL of a session (Consul's day, although its documentation says an hour).
+    /// The maximum TTL of a session. This is one day, as in Consul, although Consul's documentation says one hour.
     pub session_ttl_max: Duration,
-    /// How long tombstones are kept; longer than any query may block.
+    /// How long tombstones are kept. This must be longer than the maximum wait time of a blocking query.
     pub tombstone_ttl: Duration,
-    /// The shortest time after which a new token may expire.
+    /// The minimum lifetime of a new token. It applies only to tokens that expire.
     pub token_ttl_min: Duration,
-    /// The longest such time.
+    /// The maximum lifetime of a new token. It applies only to tokens that expire.
     pub token_ttl_max: Duration,
-    /// The number of keys from which on a change is written step by step.
+    /// The threshold for a large change. A change that affects at least this many keys is written incrementally instead
+    /// of in one step.
     pub large_change: usize,
-    /// The number of rows that are written or cleared away in one step: a matter of a few milliseconds.
+    /// The number of rows that one incremental step writes or removes. A step takes a few milliseconds.
     pub sweep_rows: usize,
+    /// The row count threshold for background reads. A read of at least this many rows runs as an
+    /// [`Output::Background`](crate::io::Output::Background) task. With `None`, the agent evaluates every read itself.
+    pub offload_rows: Option<usize>,
     /// The limits on the rate of requests.
     pub rates: RateLimits,
 }
@@ -643,6 +665,7 @@ impl Default for Limits {
             token_ttl_max: Duration::from_secs(24 * 3600),
             large_change: 1024,
             sweep_rows: 1024,
+            offload_rows: None,
             rates: RateLimits::default(),
         }
     }

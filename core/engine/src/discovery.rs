@@ -1,16 +1,18 @@
-//! Discovery by command: an entry `exec=COMMAND` in `retry_join` stands for the addresses that the command prints.
+//! Discovery of join addresses by running a command. An `exec=COMMAND` entry in `retry_join` expands to the addresses
+//! that the command prints.
 //!
-//! The agent asks its owner to run the command with [`Output::Discover`](crate::io::Output::Discover). Only the
-//! configuration can name a command. Neither a join request nor the output of another command can.
+//! The agent asks its driver to run the command with [`Output::Discover`](crate::io::Output::Discover). A command can
+//! come only from the configuration, never from a join request or from the output of another command.
 
 use crate::log_text::truncate;
 use crate::text_file;
 use crate::time::Duration;
 
-/// The time after which a command is killed.
+/// The timeout of a command. A command that runs longer is killed.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The most bytes that a command may write to its standard output, and also to its standard error.
+/// The maximum size of a command's output, in bytes. The limit applies separately to standard output and standard
+/// error.
 pub const MAX_OUTPUT_BYTES: usize = 256 << 10;
 
 /// Returns the command of a `retry_join` entry, or `None` if the entry is an address.
@@ -19,8 +21,8 @@ pub fn command_of(entry: &str) -> Option<&str> {
     entry.trim_start().strip_prefix("exec=").map(str::trim)
 }
 
-/// Describes the failure of a command. The text names only the program, because arguments and variables may contain
-/// credentials.
+/// Returns the error message for a failed command. The message names only the program, because arguments and variables
+/// may contain credentials.
 #[must_use]
 pub fn failure(command: &str, cause: &str) -> String {
     match program(command) {
@@ -29,8 +31,8 @@ pub fn failure(command: &str, cause: &str) -> String {
     }
 }
 
-/// Returns the first word of a command that is not a variable assignment, without its quotes. Returns `None` at any other
-/// shell syntax, such as a substitution, because the next word could then be part of a credential.
+/// Returns the program name of a command, with quotes removed. Leading variable assignments are skipped. Returns `None`
+/// if it encounters any other shell syntax, such as a substitution. The next word could then be part of a credential.
 fn program(command: &str) -> Option<String> {
     let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     let is_assignment = |word: &str| word.split_once('=').is_some_and(|(name, _)| is_name(name));
@@ -48,11 +50,12 @@ fn program(command: &str) -> Option<String> {
     None
 }
 
-/// Splits the output of a command at white space and commas. The error completes the sentence of [`failure`].
+/// Splits a command's output into addresses, which are separated by whitespace or commas. On error, returns a
+/// description of the cause, to be passed to [`failure`].
 pub(crate) fn addresses(output: &[u8]) -> Result<Vec<String>, String> {
     let text = text_file::decode(output).map_err(|_| "printed output that is not text".to_owned())?;
     let words = text.split(|c: char| c.is_whitespace() || c == ',').filter(|word| !word.is_empty());
-    // A valid address is shorter, so truncation only bounds the error message.
+    // Valid addresses are shorter than this, so the truncation only limits the length of error messages.
     let found: Vec<String> = words.map(|word| truncate(word, 300).into_owned()).collect();
     if found.is_empty() { Err("printed no addresses".to_owned()) } else { Ok(found) }
 }

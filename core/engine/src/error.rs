@@ -1,4 +1,5 @@
-//! The errors of calls, in Consul's words: clients and Consul itself search responses for them.
+//! The errors that calls return. Messages use Consul's wording where it exists, because clients and Consul itself match
+//! on the text.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,52 +7,53 @@ use crate::duration;
 use crate::id::{Index, UuidError};
 use crate::time::Duration;
 
-/// The reason why a call failed. The text is for the user; `lictor-http`'s `reply.rs` decides the HTTP status.
+/// The reason why a call failed. The message is meant for the user. `response.rs` in `lictor-api` chooses the HTTP
+/// status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Error {
-    /// No leader was known for [`crate::config::Limits::leader_wait`]. Nothing was done.
+    /// No leader became known within [`crate::config::Limits::leader_wait`]. The call had no effect.
     #[error("No cluster leader")]
     NoLeader,
-    /// The leader lost its leadership after the write entered its log: the write may still take place or not.
+    /// The leader lost its leadership after appending the write to its log. The write may or may not take effect.
     #[error("leadership lost while committing log")]
     LeadershipLost,
-    /// A call was forwarded to the leader and no answer came back: a write may have taken place or not.
+    /// A call was forwarded to the leader, but no response arrived. A write may or may not have taken effect.
     #[error("rpc error: lost contact with the leader; a write may or may not have taken place")]
     LeaderUnreachable,
     /// `?dc=` names a datacenter that this agent does not know.
     #[error("No path to datacenter")]
     NoPathToDatacenter,
-    /// `?dc=` names a datacenter of which no server answers. Nothing was done.
+    /// `?dc=` names a datacenter whose servers do not respond. The call had no effect.
     #[error("No path to datacenter {0}: none of its servers responds")]
     DatacenterUnreachable(String),
-    /// A write was sent to another datacenter, and no answer came back: it may have taken place or not.
+    /// A write was sent to another datacenter, but no response arrived. The write may or may not have taken effect.
     #[error("rpc error: lost contact with datacenter {0}; a write may or may not have taken place")]
     DatacenterSilent(String),
-    /// A value is over the limit.
+    /// A value exceeds the size limit.
     #[error("Value exceeds {limit} byte limit")]
     ValueTooLarge {
         /// The limit in bytes.
         limit: usize,
     },
-    /// A key is over the limit.
+    /// A key exceeds the size limit.
     #[error("Key exceeds {limit} byte limit")]
     KeyTooLarge {
         /// The limit in bytes.
         limit: usize,
     },
-    /// `?acquire=` or `?release=` without a session.
+    /// `?acquire=` or `?release=` was given without a session.
     #[error("missing session")]
     MissingSession,
-    /// `?acquire=` has something that is no session ID.
+    /// A session ID has the wrong length.
     #[error("failed session lookup: index error: UUID must be 36 characters")]
     MalformedSession,
-    /// The same for something of the right length.
+    /// A session ID has the right length but is not a valid UUID.
     #[error("failed session lookup: index error: {0}")]
     BadSessionId(UuidError),
-    /// `?acquire=` names a session that does not exist (any more).
+    /// `?acquire=` names a session that does not exist or has ended.
     #[error("invalid session \"{0}\"")]
     InvalidSession(String),
-    /// A session to be renewed does not exist (any more) (404).
+    /// The session to renew does not exist or has ended (404).
     #[error("Session id '{0}' not found")]
     NoSuchSession(String),
     /// A session has no node name.
@@ -60,12 +62,12 @@ pub enum Error {
     /// A session has an unknown behavior.
     #[error("Invalid Behavior setting '{0}'")]
     BadBehavior(String),
-    /// A session's TTL is no duration.
+    /// A session's TTL is not a valid duration.
     #[error("Session TTL '{text}' invalid: {why}")]
     BadSessionTtl {
-        /// The client's text.
+        /// The TTL as the client sent it.
         text: String,
-        /// The reason, in Go's words.
+        /// The parse error, worded as in Go.
         why: String,
     },
     /// A session's TTL is out of bounds.
@@ -75,24 +77,24 @@ pub enum Error {
     SessionTtlOutOfBounds {
         /// The TTL in nanoseconds.
         nanos: i64,
-        /// The shortest TTL.
+        /// The minimum TTL.
         min: Duration,
-        /// The longest TTL.
+        /// The maximum TTL.
         max: Duration,
     },
     /// A session's node is not in the catalog.
     #[error("Missing node registration")]
     MissingNodeRegistration,
-    /// A check is of a service that is not in the catalog.
+    /// A check belongs to a service that is not in the catalog.
     #[error("Missing service registration")]
     MissingServiceRegistration,
     /// A check has neither an ID nor a name.
     #[error("Must provide CheckID or Name of the check")]
     UnnamedCheck,
-    /// A session has a check that its node does not have.
+    /// A session refers to a check that is not registered on its node.
     #[error("Missing check '{0}' registration")]
     MissingCheckRegistration(String),
-    /// A session has a check that is critical.
+    /// A session refers to a check that is critical.
     #[error("Check '{0}' is in critical state")]
     CriticalCheck(String),
     /// A transaction has too many operations (413).
@@ -109,7 +111,7 @@ pub enum Error {
         /// The limit in bytes.
         limit: usize,
     },
-    /// A value in a transaction is over the limit (413).
+    /// A value in a transaction exceeds the size limit (413).
     #[error("Value for key {key:?} is too large ({size} > {limit} bytes)")]
     TxnValueTooLarge {
         /// The key, as text.
@@ -119,7 +121,8 @@ pub enum Error {
         /// The limit in bytes.
         limit: usize,
     },
-    /// A prepared query is invalid, or does not exist where the path names one. The text is Consul's (500).
+    /// A prepared query is invalid, or the URL path names a query that does not exist. The message matches Consul's
+    /// (500).
     #[error("{0}")]
     BadQuery(String),
     /// The prepared query does not exist (404).
@@ -137,13 +140,13 @@ pub enum Error {
     /// Access control is disabled (401).
     #[error("ACL support disabled")]
     AclDisabled,
-    /// The anonymous token cannot be destroyed (403).
+    /// The request tried to destroy the anonymous token, which is not allowed (403).
     #[error("Permission denied: Cannot delete anonymous token")]
     AnonymousStays,
     /// A token cannot have the name of one of Consul's built-in policies (403).
     #[error("Permission denied: Cannot modify root ACL")]
     RootStays,
-    /// The token to copy does not exist (404).
+    /// The token to clone does not exist (404).
     #[error("Target ACL not found")]
     NoTokenToClone,
     /// A token's type is unknown.
@@ -152,7 +155,7 @@ pub enum Error {
     /// A token's rules do not compile.
     #[error("ACL rule compilation failed: {0}")]
     BadRules(String),
-    /// A token is over the limit (413).
+    /// A token exceeds the size limit (413).
     #[error("Token exceeds {limit} byte limit")]
     TokenTooLarge {
         /// The limit in bytes.
@@ -167,24 +170,24 @@ pub enum Error {
     /// A deregistration lacks the node's name.
     #[error("Must provide node")]
     MissingNode,
-    /// A registration or deregistration is over the limit.
+    /// A registration or deregistration exceeds the size limit.
     #[error("Registration exceeds {limit} byte limit")]
     RegistrationTooLarge {
         /// The limit in bytes.
         limit: usize,
     },
-    /// A limited resource is exhausted; the client should retry later.
+    /// A limited resource is exhausted. The client should retry later.
     #[error("{}", what.message(*limit))]
     Busy {
         /// The resource.
         what: Busy,
-        /// Its limit.
+        /// The resource's limit.
         limit: u64,
     },
-    /// The leader's disk has no room for the log. Reads still work.
+    /// The leader's disk has no space for the log. Reads still work.
     #[error("no space left on the disk that holds the raft log: free some space and try again")]
     DiskFull,
-    /// The result of a read that was forwarded is larger than a message between servers may be.
+    /// The result of a forwarded read exceeds the maximum size of a message between servers.
     #[error(
         "a response of {size} bytes is too large to forward between servers: query the leader directly, or request \
          less data"
@@ -202,31 +205,30 @@ pub enum Error {
     /// The address belongs to another server.
     #[error("address \"{0}\" belongs to another server in the Raft configuration")]
     AddressTaken(String),
-    /// The last voter cannot be removed: the cluster could never commit anything again.
+    /// The last voter cannot be removed, because the cluster could never commit anything again.
     #[error("cannot remove the last voting server of the cluster")]
     LastVoter,
     /// The Raft configuration cannot be changed while another change is in progress.
     #[error("another Raft configuration change is in progress: try again later")]
     ChangeUnderWay,
-    /// Leadership cannot be transferred: no other server is up to date.
+    /// Leadership cannot be transferred, because no other server is up to date.
     #[error("cannot find peer to transfer leadership to")]
     NoSuccessor,
-    /// A step of a restoration does not follow the previous one: another restoration has started since, or this one was
-    /// aborted.
+    /// A restore step is out of sequence, because another restore has started or this restore was aborted.
     #[error("the restore was interrupted because another restore started or this one timed out; start it again")]
     RestoreInterrupted,
-    /// The data to restore is no image, or is damaged.
+    /// The data to restore is not a snapshot image, or is corrupt.
     #[error("cannot restore: {0}")]
     MalformedImage(String),
-    /// None of the agents to join has answered. Holds one line for each of them.
+    /// No agent responded to the join attempt. Contains one error line per agent.
     #[error("{}", listed(.0))]
     JoinFailed(Vec<String>),
-    /// A filter of a user event is no regular expression.
+    /// A filter of a user event is not a valid regular expression.
     #[error("Invalid {which} filter: {why}")]
     InvalidEventFilter {
-        /// The filter.
+        /// The invalid filter.
         which: EventFilter,
-        /// The reason, in Go's words.
+        /// The parse error, worded as in Go.
         why: String,
     },
     /// A user event has a tag filter but no service filter.
@@ -235,49 +237,50 @@ pub enum Error {
     /// A user event does not fit into a datagram.
     #[error("user event exceeds limit of {limit} bytes")]
     EventTooLarge {
-        /// The maximum encoded size of name, filters and payload together, in bytes.
+        /// The maximum combined size of the encoded name, filters and payload, in bytes.
         limit: usize,
     },
-    /// An agent that leaves the pool joins nobody and fires no events.
+    /// The agent is leaving the gossip pool, so it cannot join other agents or fire events.
     #[error("this agent is leaving the gossip pool")]
     Leaving,
-    /// Only servers join the WAN pool.
+    /// A client agent was asked to join the WAN pool, which only servers can do.
     #[error("Must be a server to join WAN cluster")]
     NotAServer,
-    /// The WAN pool is off.
+    /// The WAN pool is disabled.
     #[error("the WAN pool is disabled on this server: ports.serf_wan is -1")]
     NoWan,
-    /// The definition of a service or check is invalid. The text is Consul's (400).
+    /// The definition of a service or check is invalid. The message matches Consul's (400).
     #[error("{0}")]
     BadDefinition(String),
-    /// The service of a check is not registered with this agent (500).
+    /// A check belongs to a service that is not registered with this agent (500).
     #[error("ServiceID {0:?} does not exist")]
     NoSuchService(String),
-    /// The reported status of a TTL check is unknown (400).
+    /// The status reported for a TTL check is invalid (400).
     #[error("Invalid check status: '{0}'")]
     BadCheckStatus(String),
     /// The check is not registered with this agent, or has no TTL (500).
     #[error("CheckID {0:?} does not have associated TTL")]
     NoTtl(String),
-    /// The service for maintenance is not registered with this agent (404).
+    /// A maintenance request names a service that is not registered with this agent (404).
     #[error("No service registered with ID {0:?}")]
     ServiceNotRegistered(String),
-    /// A request for maintenance of a service lacks the service's ID (400).
+    /// A service maintenance request has no service ID (400).
     #[error("Missing service ID")]
     NoServiceNamed,
-    /// A deregistration of a service lacks its ID (500).
+    /// A service deregistration has no service ID (500).
     #[error("ServiceID missing")]
     MissingServiceId,
-    /// A deregistration of a check lacks its ID (500).
+    /// A check deregistration has no check ID (500).
     #[error("CheckID missing")]
     MissingCheckId,
-    /// This agent holds no replicated state and knows no server that does.
+    /// This agent holds no replicated state and knows no server to forward the call to.
     #[error("No known Consul servers")]
     NoServers,
-    /// The whole state was requested from an agent that holds none of it, or that of another datacenter. A server there does.
+    /// This agent does not store the requested state. Either it is a client agent, or the request is for another
+    /// datacenter. The field holds the address of a server that stores the state.
     #[error("this agent does not store the requested state: send the request to a server that does, such as {0}")]
     NoStateHere(std::net::IpAddr),
-    /// The leader does not keep the copy of which a piece was requested (any more).
+    /// The request asked for a snapshot chunk, but the leader no longer holds that snapshot.
     #[error("the server that created this snapshot has discarded it: save the snapshot again")]
     SnapshotGone,
     /// The agent did not complete the operation in time.
@@ -286,35 +289,35 @@ pub enum Error {
     /// The agent is shutting down.
     #[error("the agent is shutting down")]
     ShuttingDown,
-    /// The output of the job is not collected on this agent (any more) (404).
+    /// This agent is not collecting the job's output, or has stopped collecting it (404).
     #[error("this agent is not collecting the output of this job")]
     NotCollected,
-    /// A client wants a server's own service to go.
+    /// A client tried to deregister the built-in `consul` service.
     #[error("Deregistering the consul service is not allowed")]
     ProtectedService,
-    /// The request needs a version of the protocol that is not in force yet. Holds what keeps it back, one text for each server (503).
+    /// The request needs a protocol version that is not active yet (503).
     #[error("this request requires all servers to be upgraded first: {}", behind.join(", "))]
     NotYet {
-        /// The servers that hold it back.
+        /// A description of each server that prevents the upgrade.
         behind: Vec<String>,
     },
-    /// A request contradicts itself or what is stored. The text is Consul's (500).
+    /// A request is inconsistent, or conflicts with the stored data. The message matches Consul's (500).
     #[error("{0}")]
     Invalid(String),
-    /// The token or policy that a request is about does not exist (403).
+    /// The token or policy that a request refers to does not exist (403).
     #[error("ACL not found")]
     NoSuchAclRecord,
-    /// There is a management token, or there has been one (403).
+    /// ACLs cannot be bootstrapped, because a management token already exists or existed earlier (403).
     #[error("Permission denied: ACL bootstrap no longer allowed (reset index: {reset_index})")]
     Bootstrapped {
-        /// What an operator writes into a file of the leader to allow it again.
+        /// The reset index. To allow another bootstrap, an operator must write this index to the leader's reset file.
         reset_index: Index,
     },
-    /// [`PermissionDenied`](Self::PermissionDenied) with the missing rule (403). Clients get it where the `acl` object
-    /// configures access control.
+    /// Like [`PermissionDenied`](Self::PermissionDenied), but names the missing rule (403). Clients get this error if
+    /// access control is configured through the `acl` object.
     #[error("Permission denied: {token} lacks {rule}")]
     Lacks {
-        /// The token, in words without its secret.
+        /// A description of the token. The description does not include the token's secret.
         token: String,
         /// The rule that would allow the request.
         rule: String,
@@ -324,10 +327,10 @@ pub enum Error {
     CannotCommit {
         /// The cause.
         cause: CommitFailure,
-        /// Whether the write has entered the leader's log. Otherwise nothing was done.
+        /// Whether the write was appended to the leader's log. If not, the call had no effect.
         is_in_log: bool,
     },
-    /// A login or logout is not permitted. The text begins with Consul's words (403).
+    /// A login or logout was denied. The message starts with Consul's wording (403).
     #[error("{0}")]
     LoginDenied(String),
     /// An operation on key history failed.
@@ -346,7 +349,7 @@ pub enum Error {
 pub enum Problem {
     /// The request is invalid, or names an index that does not exist yet (400).
     Invalid,
-    /// No prefix with history contains the scope (409).
+    /// The requested keys are not under a prefix that has history enabled (409).
     NotEnabled,
     /// The retained history does not cover the index (410).
     NotCovered,
@@ -366,10 +369,11 @@ impl Problem {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum CommitFailure {
-    /// These servers have no disk space for the log, and the others are no quorum.
+    /// These servers have no disk space for the log, and the remaining servers do not form a quorum.
     #[error("no space left on the disk that holds the raft log of {}: free some space and try again", .0.join(", "))]
     NoSpace(Vec<String>),
-    /// These servers have not stored the pending entries for seconds, and the others are no quorum.
+    /// These servers have not persisted the pending entries for several seconds, and the remaining servers do not form
+    /// a quorum.
     #[error(
         "the leader cannot commit: the raft log of {} is not advancing; check the disks and the network",
         .0.join(", ")
@@ -378,13 +382,15 @@ pub enum CommitFailure {
 }
 
 impl Error {
-    /// Returns whether the token exists but lacks a rule: [`PermissionDenied`](Self::PermissionDenied) or [`Lacks`](Self::Lacks).
+    /// Returns whether the token exists but lacks a permission. This is true for
+    /// [`PermissionDenied`](Self::PermissionDenied) and [`Lacks`](Self::Lacks).
     #[must_use]
     pub const fn is_permission_denied(&self) -> bool {
         matches!(self, Self::PermissionDenied | Self::Lacks { .. })
     }
 
-    /// Returns whether a write that has failed with this error may still have taken place, or may take place later.
+    /// Returns whether this error leaves the outcome of a write unknown. Such a write may have taken effect, or may
+    /// take effect later.
     #[must_use]
     pub const fn is_outcome_unknown(&self) -> bool {
         matches!(
@@ -396,13 +402,13 @@ impl Error {
         )
     }
 
-    /// Returns the error without the missing rule of [`Lacks`](Self::Lacks).
+    /// Converts [`Lacks`](Self::Lacks) into a plain `PermissionDenied`, and returns other errors unchanged.
     pub(crate) fn without_cause(self) -> Self {
         if let Self::Lacks { .. } = self { Self::PermissionDenied } else { self }
     }
 }
 
-/// Joins several errors into one text, as Consul lists them.
+/// Joins several errors into one message, in Consul's format.
 fn listed(errors: &[String]) -> String {
     let mut text = format!("{} error(s) occurred:\n", errors.len());
     errors.iter().for_each(|error| text.extend(["\n* ", error]));
@@ -412,11 +418,11 @@ fn listed(errors: &[String]) -> String {
 /// A filter of a user event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventFilter {
-    /// The filter of node names.
+    /// The filter on node names.
     Node,
-    /// The filter of service names.
+    /// The filter on service names.
     Service,
-    /// The filter of service tags.
+    /// The filter on service tags.
     Tag,
 }
 
@@ -433,11 +439,11 @@ impl std::fmt::Display for EventFilter {
 /// A resource with a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Busy {
-    /// Unanswered calls, without blocked queries.
+    /// Unanswered calls, excluding blocked queries.
     OpenCalls,
     /// Blocked queries.
     BlockedQueries,
-    /// Bytes of entries that are proposed and not committed yet.
+    /// The total size of the entries that are proposed but not yet committed.
     UncommittedBytes,
     /// Agents to join.
     Joins,
@@ -449,20 +455,21 @@ pub enum Busy {
     Inboxes,
     /// Operations on the gossip encryption keys.
     KeyOperations,
-    /// Snapshots that other agents read.
+    /// Snapshots that other agents are downloading.
     Snapshots,
-    /// The rate of requests from a client agent to the servers. For all rates, the error's limit is the burst size.
+    /// The rate of requests from a client agent to the servers. For all rate limits, the `limit` in the error is the
+    /// burst size.
     ClientRate,
     /// The rate of requests to one server. Another server may accept the request.
     ServerRate,
     /// The rate of writes to the leader.
     LeaderRate,
-    /// Signature checks of logins, per second.
+    /// The rate of signature verifications for logins.
     Logins,
 }
 
 impl Busy {
-    /// Returns the text of the error. The texts for rates are Consul's.
+    /// Returns the error message. The messages for request rates match Consul's.
     fn message(self, limit: u64) -> String {
         match self {
             Self::ClientRate => "RPC rate limit exceeded".to_owned(),
@@ -493,7 +500,7 @@ impl std::fmt::Display for Busy {
     }
 }
 
-/// What names no session is refused where sessions are looked up.
+/// Converts a session ID's parse error into the error for a failed session lookup.
 impl From<UuidError> for Error {
     fn from(why: UuidError) -> Self {
         match why {

@@ -1,18 +1,19 @@
 //! The inputs and outputs of an [`Agent`](crate::agent::Agent).
 //!
-//! An owner (a simulator, or a program with sockets and disks) feeds every [`Input`] that is at hand, then drains every
-//! [`Output`]. The first poll after an input closes the batch: one [`Write`], one append for each follower, one
-//! evaluation of each watch. Outputs may be carried out in any order and at the same time, with two exceptions that the
-//! owner must keep:
+//! A driver (the simulator, or a program with sockets and disks) feeds all available [`Input`]s and then drains every
+//! [`Output`]. The first poll after an input closes the batch. A batch produces at most one [`Write`], one append
+//! message per follower, and one evaluation of each watch. The driver may carry out outputs concurrently and in any
+//! order, with two exceptions:
 //!
-//! - writes reach the disk in the order of their [`WriteSeq`], and
-//! - a [`View`] is published before the replies and messages that follow it are sent, so that a client that has its
-//!   acknowledgement also finds its write, and a lease that was given up is not used any more.
+//! - Writes must reach the disk in the order of their [`WriteSeq`].
+//! - A [`View`] must be published before any later reply or message is sent. This order ensures that a client can read
+//!   its acknowledged write. It also ensures that no read uses a lease that the leader has given up.
 //!
-//! Each input comes with the time. Read the clock *after* an input is at hand, as reads within a leader's lease rely on
-//! it.
+//! Each input is passed with the current time. Read the clock *after* the input has arrived, because the safety of
+//! lease-based reads depends on that order.
 //!
-//! What must wait for something (a vote for the disk, a reply for a quorum) waits inside the agent.
+//! The agent itself holds back any output that must wait, such as a vote that is not yet on disk or a reply that needs
+//! a quorum.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -28,6 +29,7 @@ use crate::peers::rpc::{Envelope, SentCall};
 use crate::peers::wire::Malformed;
 pub use crate::services::check_run::{CheckResult, CheckRun};
 use crate::services::exec;
+pub use crate::state::background::{BackgroundTask, ReadOutcome};
 use crate::state::store::Store;
 use crate::state::view::View;
 use crate::time::Duration;
@@ -37,47 +39,48 @@ use crate::time::Duration;
 pub enum Input {
     /// A call from a client.
     Call {
-        /// The ID, chosen by the owner and different from those of all open calls.
+        /// The call's ID. The driver chooses it, and it must be unique among the open calls.
         id: CallId,
         /// The call itself.
         call: Call,
     },
-    /// The client of a call has disconnected, so the reply is not needed any more. A write may still happen.
+    /// The client has disconnected, so the reply to its call is no longer needed. If the call is a write, it may still
+    /// take effect.
     Hangup {
         /// The ID of the call.
         id: CallId,
     },
     /// A message from a peer.
     Message(Envelope),
-    /// A datagram from a member of the gossip pool, or from someone who claims to be one.
+    /// A gossip datagram. The sender may or may not be a member of the pool.
     Datagram {
         /// The sender's address.
         from: SocketAddr,
         /// The content.
         bytes: Bytes,
     },
-    /// Gossip that came over a stream.
+    /// Gossip that arrived over a stream.
     Stream {
-        /// The sender's address. Its port has no meaning.
+        /// The sender's address. The port is not meaningful.
         from: SocketAddr,
         /// The content.
         bytes: Bytes,
     },
-    /// The content of an [`Output::Stream`] could not be delivered.
+    /// The driver could not deliver the gossip of an [`Output::Stream`].
     Unreachable {
         /// The receiver's address.
         to: SocketAddr,
-        /// The reason in a few words for an operator ("connect: connection refused").
+        /// A short reason for the operator, such as `connect: connection refused`.
         reason: String,
     },
-    /// Gossip among the servers of all datacenters has arrived, or could not be delivered. It is to the WAN pool what
-    /// `Datagram`, `Stream` and `Unreachable` are to the LAN pool.
+    /// WAN gossip has arrived or could not be delivered. This is the WAN pool's equivalent of `Datagram`, `Stream` and
+    /// `Unreachable`.
     Wan(Received),
     /// The answer to [`Output::Resolve`].
     Resolved {
         /// The host name.
         name: String,
-        /// The host's addresses; empty if it has none, or the lookup failed.
+        /// The host's addresses. Empty if the host has none or the lookup failed.
         addresses: Vec<IpAddr>,
     },
     /// The answer to [`Output::RunCheck`].
@@ -87,23 +90,23 @@ pub enum Input {
         /// The result of the run.
         finding: CheckResult,
     },
-    /// An event of a command that [`Output::Child`] started.
+    /// An event from a command that [`Output::Child`] started.
     Child {
         /// The ID of the run.
         id: RunId,
         /// The event.
         event: exec::child::Event,
     },
-    /// Bytes that are no valid frame arrived. The agent counts them.
+    /// The driver received bytes that are not a valid frame. The agent counts such frames.
     InvalidFrame {
         /// The sender's address, if known.
         from: Option<SocketAddr>,
         /// The reason why the frame is invalid.
         reason: Malformed,
     },
-    /// All writes up to and including this one are on disk and survive a power loss.
+    /// All writes up to and including this one are durable.
     Persisted(WriteSeq),
-    /// The answer to [`Output::Job`]. Tasks are answered in their order.
+    /// The answer to [`Output::Job`]. File tasks must be answered in the order in which they were issued.
     JobDone {
         /// The ID of the task.
         id: JobId,
@@ -112,74 +115,81 @@ pub enum Input {
     },
     /// The answer to [`Output::Reserve`].
     Reserved {
-        /// The file of the request.
+        /// The file named in the request.
         file: FileName,
-        /// The size of the request.
+        /// The requested size.
         size: u64,
-        /// Whether the disk had the room. If not, the file is unchanged.
+        /// Whether the disk had enough space. If not, the file is unchanged.
         granted: bool,
     },
     /// The answer to [`Output::ReadFile`].
     FileRead {
-        /// The file of the request.
+        /// The file named in the request.
         file: FileName,
-        /// Its beginning; empty if it cannot be read.
+        /// The file's content, truncated to the requested limit. Empty if the file cannot be read.
         bytes: Bytes,
     },
-    /// The time of day, since the beginning of 1970. Tokens expire by it, so an owner whose clock may be set tells it now and then.
+    /// The wall-clock time as a duration since 1970. Token expiry depends on this time, so the driver should send it
+    /// periodically if the system clock can be adjusted.
     TimeOfDay(Duration),
-    /// The time that [`poll_timeout`](crate::agent::Agent::poll_timeout) returned has come. Feeding this early or twice
-    /// does no harm.
+    /// A timeout is due: the clock has reached the deadline from [`poll_timeout`](crate::agent::Agent::poll_timeout).
+    /// Feeding this input early or twice is harmless.
     Timeout,
-    /// The connection for [`Output::Message`] to a peer has ended, or could not be opened. An owner need not report this, but it spares
-    /// clients errors when a server restarts.
+    /// The driver's connection to a peer was closed or could not be opened. This connection carries
+    /// [`Output::Message`]. A driver does not have to report disconnects, but reporting them avoids client errors when
+    /// a server restarts.
     Disconnected {
         /// The peer's address.
         to: SocketAddr,
-        /// The [calls](crate::rpc::Body::unrepeatable_call) of which no byte was sent, and none will be. The agent sends them elsewhere.
+        /// The [calls](crate::rpc::Body::unrepeatable_call) that were not sent. The driver has not begun to send them
+        /// and will never send them, so the agent sends them to another server.
         unsent: Vec<SentCall>,
     },
-    /// The disk has run out of space although it was reserved, as a copy-on-write file system may, or has space again. Meanwhile the
-    /// owner keeps retrying the writes that it was given, and the agent accepts no others that it can refuse.
+    /// The disk has become full, or has space again. A disk can fill up even though space was reserved, because
+    /// reservations can be ineffective on a copy-on-write file system. While the disk is full, the driver keeps
+    /// retrying its pending writes, and the agent rejects new writes where possible.
     DiskSpace {
-        /// Whether there is space.
+        /// Whether the disk has space.
         is_available: bool,
     },
     /// The answer to [`Output::Discover`].
     Discovered {
         /// The command.
         command: String,
-        /// The command's standard output, or the cause of its failure ("exited with code 1").
+        /// The command's standard output, or the cause of its failure, such as `exited with code 1`.
         output: Result<Bytes, String>,
     },
     /// The answer to [`Output::Fetch`].
     Fetched {
         /// The ID of the request.
         id: u64,
-        /// The body of a response with status 200, or the reason for the failure. The reason never quotes the body.
+        /// The response body if the status was 200, and otherwise the reason for the failure. The reason never quotes
+        /// the body.
         result: Result<Bytes, String>,
     },
-    /// The state of this server's scheduled snapshots, which the agent publishes in its gossip tags.
+    /// A report on this server's scheduled snapshots. The agent publishes the report in its gossip tags.
     Backups(crate::backup::Report),
+    /// The answer to [`Output::Background`], if the task has an outcome.
+    ReadDone(ReadOutcome),
 }
 
 /// An HTTP `GET` request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Fetch {
-    /// The ID that the answer repeats.
+    /// The request ID, which the answer must include.
     pub id: u64,
     /// The HTTP or HTTPS URL.
     pub url: String,
-    /// The certificate authorities to trust, in PEM. If empty, the system's authorities are trusted.
+    /// The certificate authorities to trust, in PEM format. If this is empty, the system's authorities are trusted.
     pub ca_pem: String,
     /// The maximum size of the body in bytes.
     pub limit: usize,
-    /// The time after which the owner gives up.
+    /// The timeout of the request.
     pub timeout: Duration,
 }
 
-/// An action for the owner to carry out.
+/// An action for the driver to carry out.
 #[derive(Clone, Debug)]
 pub enum Output {
     /// Sends the reply to a call and closes the call.
@@ -189,85 +199,92 @@ pub enum Output {
         /// The reply.
         reply: Reply,
     },
-    /// Sends a message to a peer. It may get lost, or arrive twice or out of order.
+    /// Sends a message to a peer. The message may be lost, duplicated or reordered.
     Message {
         /// The peer's address.
         to: SocketAddr,
         /// The message.
         envelope: Envelope,
     },
-    /// Sends a datagram to a member of the gossip pool. It may get lost.
+    /// Sends a datagram to a member of the gossip pool. The datagram may be lost.
     Datagram {
         /// The receiver's address.
         to: SocketAddr,
         /// The content.
         bytes: Bytes,
     },
-    /// Sends gossip over a stream, as it may be large. The receiver sends nothing back on it.
+    /// Sends gossip over a stream, because the gossip may be too large for a datagram. The receiver does not reply on
+    /// that stream.
     Stream {
         /// The receiver's address.
         to: SocketAddr,
         /// The content.
         bytes: Bytes,
     },
-    /// Sends gossip among the servers of all datacenters, from the address that other datacenters know.
+    /// Sends WAN gossip, using this server's WAN address as the source.
     Wan(Transmit),
-    /// Sends a message to a server of another datacenter, as [`Output::Message`] does to one of this agent's own.
+    /// Sends a message to a server in another datacenter. This is the remote equivalent of [`Output::Message`].
     MessageAbroad {
         /// The server's address.
         to: SocketAddr,
-        /// The server's datacenter, which its certificate names.
+        /// The server's datacenter. The server's certificate must name this datacenter.
         datacenter: String,
         /// The message.
         envelope: Envelope,
     },
-    /// Authenticates connections between agents by these gossip keys from now on. At the start, those of
-    /// [`Agent::gossip`](crate::agent::Agent::gossip) count.
+    /// Sets the gossip keys that the driver uses to authenticate connections between agents. The initial keys come from
+    /// [`Agent::gossip`](crate::agent::Agent::gossip).
     Authenticate(Encryption),
     /// Resolves a host name; answered by [`Input::Resolved`].
     Resolve {
         /// The host name.
         name: String,
     },
-    /// Runs a shell command that prints addresses to join, within the limits in [`discovery`](crate::discovery); answered by
-    /// [`Input::Discovered`].
+    /// Runs a shell command that prints the addresses to join; answered by [`Input::Discovered`]. The
+    /// [`discovery`](crate::discovery) module defines the limits for the command.
     Discover {
         /// The command, from the configuration.
         command: String,
     },
     /// Runs a check; answered by [`Input::CheckDone`].
     RunCheck(CheckRun),
-    /// Cancels a running check. It is not answered then, unless it was already.
+    /// Cancels a running check. The driver does not report a result for it afterwards.
     CancelCheck(CheckRunId),
-    /// Starts or controls a command of remote execution. Actions on one command are carried out in their order.
+    /// Starts or controls a remote execution command. Actions for the same command must be carried out in order.
     Child(exec::child::Action),
     /// Writes to files and makes the writes durable; answered by [`Input::Persisted`].
     Persist(Write),
-    /// Carries out a file task that must not delay the log's writes; answered by [`Input::JobDone`].
+    /// Carries out a file task; answered by [`Input::JobDone`]. The task must not delay writes to the raft log.
     Job(Job),
-    /// Preallocates disk space, so that later appends cannot fail for lack of room: makes `file` (which may not exist
-    /// yet) at least `size` bytes long, reading as zeros beyond what was written. Answered by [`Input::Reserved`]. It
-    /// needs no sync and may overtake writes.
+    /// Preallocates disk space so that later appends cannot fail on a full disk. Creates or extends `file` to at least
+    /// `size` bytes, with the new part reading as zeros. Answered by [`Input::Reserved`]. The operation needs no fsync
+    /// and may be reordered ahead of writes.
     Reserve {
         /// The file, relative to the data directory.
         file: FileName,
         /// The size in bytes.
         size: u64,
     },
-    /// Reads a file that an operator may have written; answered by [`Input::FileRead`]. Without an answer it counts as missing.
+    /// Reads a file that an operator may have created; answered by [`Input::FileRead`]. If the driver does not answer,
+    /// the file is treated as missing.
     ReadFile {
         /// The file, relative to the data directory.
         file: FileName,
-        /// Most bytes that are read.
+        /// The maximum number of bytes to read.
         limit: u64,
     },
-    /// Drops a state that is obsolete. That takes time in proportion to what only this state still holds: a large one
-    /// is best dropped on a background thread.
+    /// Drops an obsolete store. Dropping takes time in proportion to the data that no other store shares, so a large
+    /// store is best dropped on a background thread.
     Discard(Box<Store>),
-    /// Publishes a newer read snapshot of the store, for reads that need not enter the engine.
+    /// Publishes a new read-only view of the store, which lets other threads serve reads without involving the agent.
     Publish(Arc<View>),
-    /// Reports something that an operator, a test or a checker may want to know. It requires no action.
+    /// Reports an event to operators, tests or checkers. No action is required.
     Notice(Notice),
-    /// Fetches a document with keys for an auth method; answered by [`Input::Fetched`]. Without an answer the fetch times out.
+    /// Fetches a document that holds an auth method's keys; answered by [`Input::Fetched`]. If the driver does not
+    /// answer, the fetch times out.
     Fetch(Fetch),
+    /// Runs a task outside the agent's thread. If the task returns an outcome, the driver must pass it back as
+    /// [`Input::ReadDone`], because other expensive reads wait until then. The agent emits this output only if
+    /// [`offload_rows`](crate::config::Limits::offload_rows) is set.
+    Background(BackgroundTask),
 }

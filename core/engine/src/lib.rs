@@ -1,8 +1,9 @@
 //! Lictor's engine: a sans-IO state machine for one agent of a cluster.
 //!
-//! An [`Agent`](agent::Agent) is a server or a client of a cluster. It has no clock, disk, socket or random source of
-//! its own. Its owner, the runtime or the simulator, feeds it every [`Input`](io::Input) with the current time, carries
-//! out every [`Output`](io::Output), and calls it again at its next timeout. The same inputs give the same outputs.
+//! An [`Agent`](agent::Agent) is either a server or a client agent. It has no access to a clock, disk, socket or random
+//! source. A *driver*, which is the runtime or the simulator, feeds the agent each [`Input`](io::Input) with the
+//! current time. The driver also carries out each [`Output`](io::Output) and wakes the agent at its next timeout. The
+//! same inputs always produce the same outputs.
 //!
 //! A client's [`Call`](api::Call) runs on the agent that receives it, or is forwarded to a server or the leader. A write
 //! becomes a [`Command`](store::Command) in the Raft log, and every server applies the committed log to its own
@@ -13,66 +14,66 @@
 //! | the agent | |
 //! |---|---|
 //! | [`agent`] | the agent: calls, membership, leadership and storage |
-//! | [`io`] | its inputs and outputs |
-//! | [`config`] | its configuration |
-//! | [`notice`] | its notices for operators, tests and checkers |
-//! | [`recovery`] | its recovery from all its files |
-//! | [`backup`] | the schedule of its snapshots for operators |
-//! | [`protocol`] | versions of its messages and log entries |
+//! | [`io`] | the agent's inputs and outputs |
+//! | [`config`] | the agent's configuration |
+//! | [`notice`] | notices for operators, tests and checkers |
+//! | [`recovery`] | recovery from the data directory at startup |
+//! | [`backup`] | scheduled snapshots for backups |
+//! | [`protocol`] | versions of messages and log entries |
 //!
 //! | the API | |
 //! |---|---|
-//! | [`api`] | public operations and their results, free of HTTP |
-//! | [`error`] | errors of calls, in Consul's words |
+//! | [`api`] | public operations and their results, independent of HTTP |
+//! | [`error`] | errors of calls, with Consul's wording |
 //!
 //! | rules, in `rules/` | |
 //! |---|---|
-//! | [`acl`] | rules of access control tokens |
-//! | [`hcl`] | parser of rules and configurations in HCL |
-//! | [`jwt`] | verification of the JSON Web Tokens with which workloads log in |
+//! | [`acl`] | the rules of ACL tokens |
+//! | [`hcl`] | the parser for rules and configuration files in HCL |
+//! | [`jwt`] | verification of the JSON Web Tokens that workloads log in with |
 //!
 //! | the replicated state, in `state/` | |
 //! |---|---|
 //! | [`store`] | keys, catalog, sessions, prepared queries and tokens |
-//! | [`view`] | read snapshots, from which any thread answers reads |
-//! | [`watch`] | watches of blocked queries |
+//! | [`view`] | read-only copies of the store, from which any thread can answer reads |
+//! | [`watch`] | the data that blocked queries are watching |
 //! | [`prepared`] | validation and execution of prepared queries |
 //!
 //! | the disk, in `disk/` | |
 //! |---|---|
-//! | [`wal`] | format, writer and recovery of the log |
-//! | [`snapshot`] | format of snapshots |
-//! | [`state_file`] | format of the small files beside the log |
-//! | [`file`](mod@file) | file operations, which the owner carries out |
+//! | [`wal`] | the log's format, writer and recovery |
+//! | [`snapshot`] | the snapshot format |
+//! | [`state_file`] | the format of the small state files stored next to the log |
+//! | [`file`](mod@file) | file operations, which the driver carries out |
 //!
 //! | other agents, in `peers/` | |
 //! |---|---|
 //! | [`rpc`] | messages between agents |
-//! | [`wire`] | frames of these messages |
-//! | [`server_info`] | servers, as their gossip tags describe them |
-//! | [`keyring`] | keys that encrypt gossip, as text and on the disk |
+//! | [`wire`] | the framing of those messages |
+//! | [`server_info`] | information about servers, parsed from their gossip tags |
+//! | [`keyring`] | gossip encryption keys, in text form and on disk |
 //!
-//! | entering a cluster | |
+//! | joining a cluster | |
 //! |---|---|
-//! | [`discovery`] | addresses to join, from the output of a command |
+//! | [`discovery`] | discovery of addresses to join by running a command |
 //! | [`auto_encrypt`] | rules for the certificates that servers issue to client agents |
 //!
 //! | services of one agent, in `services/` | |
 //! |---|---|
 //! | [`registrations`] | services and checks, and their synchronization with the catalog |
-//! | [`check_run`] | runs of checks, which the owner carries out |
-//! | [`dns`] | names, and the records that answer them |
+//! | [`check_run`] | health check runs, which the driver carries out |
+//! | [`dns`] | DNS queries and the records that answer them |
 //! | [`event`] | user events |
 //! | [`exec`] | remote execution of commands |
 //!
-//! | text for people | |
+//! | human-readable text | |
 //! |---|---|
 //! | [`log_text`] | redaction and truncation of log lines |
 //! | [`spelling`] | suggestions for misspelled words |
-//! | [`text_file`] | decoding of files that people save |
+//! | [`text_file`] | decoding of hand-edited text files |
 //!
-//! Consensus ([`raft`]) and membership ([`gossip`]) are crates of their own, as are the basic types
-//! ([`id`], [`time`], [`duration`], [`rng`]).
+//! Consensus ([`raft`]), membership ([`gossip`]) and the basic types ([`id`], [`time`], [`duration`], [`rng`]) live in
+//! separate crates.
 
 pub mod agent;
 pub mod api;

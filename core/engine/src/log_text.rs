@@ -1,16 +1,18 @@
-//! Text for logs and for the output of checks: without secrets, and of a bounded length.
+//! Redacts secrets from log lines and check output, and limits their length.
 
 use std::borrow::Cow;
 use std::ops::Range;
 
-/// The `tracing` target of lines that a client without any permission can cause. The log limits the rate of each such call site.
+/// The `tracing` target for rate-limited log lines. Use it for any line that an unauthorized client can trigger. The
+/// logger limits each call site separately.
 pub const RATE_LIMITED: &str = "lictor::rate_limited";
 
-/// The text in place of a secret.
+/// The placeholder that replaces a secret.
 const MASK: &str = "***";
 
-/// The lowercase texts that a token follows: in a query, in a header, and in the paths that may name one. A path for accessors
-/// counts too, because a secret that is sent there by mistake looks like an accessor.
+/// The strings that can precede a token in a query string, a header or a path, in lowercase. The list includes paths
+/// that take an accessor ID. Accessor IDs and secrets have the same format, and a client may send a secret there by
+/// mistake.
 const BEFORE_TOKEN: [&str; 11] = [
     "token=",
     "x-consul-token: ",
@@ -25,7 +27,8 @@ const BEFORE_TOKEN: [&str; 11] = [
     "/acls/",
 ];
 
-/// The words after those paths that are part of a route.
+/// The words that are not mistaken for tokens. When one of them follows a path in `BEFORE_TOKEN`, the word is part of
+/// the route.
 const ROUTE_WORDS: [&str; 10] = [
     "self",
     "tokens",
@@ -39,8 +42,8 @@ const ROUTE_WORDS: [&str; 10] = [
     "config_file_service_registration",
 ];
 
-/// Replaces secrets in a text by `***`: passwords in URLs, tokens in queries, headers and paths, and each of the `known` secrets
-/// where it stands as a word of its own.
+/// Replaces the secrets in a text with `***`. This covers passwords in URLs, tokens in query strings, headers and
+/// paths, and whole-word occurrences of the `known` secrets.
 ///
 /// ```
 /// use lictor_core::log_text::redact;
@@ -72,7 +75,8 @@ pub fn redact<'t>(text: &'t str, known: &[&str]) -> Cow<'t, str> {
     (redacted + &text[done..]).into()
 }
 
-/// Shortens a text to `limit` bytes, followed by its original length. Call [`redact`] first: it cannot recognize half a URL.
+/// Truncates a text to `limit` bytes and appends its original length. Call [`redact`] before truncating, because
+/// `redact` cannot recognize a truncated URL.
 #[must_use]
 pub fn truncate(text: &str, limit: usize) -> Cow<'_, str> {
     if text.len() <= limit {

@@ -1,5 +1,5 @@
-//! Notices of an agent for whoever observes it: operators, tests, checkers. They require no action, and their texts are
-//! for people.
+//! Notices that an agent emits for operators, tests and checkers. Most notices require no action, and their messages
+//! are meant for humans.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -16,49 +16,50 @@ use crate::services::exec;
 use crate::services::registrations;
 use crate::time::Duration;
 
-/// A notice of an agent.
+/// An event that an agent reports to its driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
-    /// An event of Raft.
+    /// A Raft event.
     Raft(raft::Event),
-    /// An event of the gossip pool.
+    /// An event in the LAN gossip pool.
     Pool(PoolEvent),
-    /// An event of the pool of all datacenters' servers.
+    /// An event in the WAN gossip pool.
     Wan(PoolEvent),
-    /// The agent has left the pool for good: the owner stops it ([`Notice::is_fatal`]).
+    /// The agent has permanently left the pool, and the driver must stop it ([`Notice::is_fatal`]).
     Left,
-    /// An event of snapshots.
+    /// A snapshot event.
     Snapshot(SnapshotEvent),
-    /// An event of the cluster's servers.
+    /// An event that concerns the cluster's servers.
     Servers(ServerEvent),
-    /// An event of this agent's services and checks.
+    /// An event that concerns this agent's services and checks.
     Local(registrations::RegistrationEvent),
-    /// An event of remote execution.
+    /// A remote execution event.
     Exec(exec::JobEvent),
-    /// The members of the Raft configuration were replaced with those that the operator listed in `raft/peers.json`,
-    /// which was removed.
+    /// The agent has replaced the Raft configuration with the servers listed in `raft/peers.json`, and has removed that
+    /// file.
     PeersRecovered,
-    /// A user event has arrived that concerns this agent.
+    /// A user event that targets this agent has arrived.
     UserEvent {
         /// The event's name.
         name: String,
-        /// Its ID.
+        /// The event's ID.
         id: Uuid,
     },
     /// An invalid message was dropped.
     Dropped {
         /// The sender's address, if known.
         from: Option<SocketAddr>,
-        /// The reason why it is invalid.
+        /// The reason why the message is invalid.
         reason: Malformed,
     },
-    /// A token allows nothing, as its rules cannot be read: another version of the program took them for valid.
+    /// A token grants no permissions because its rules cannot be parsed. Another version of Lictor accepted the rules
+    /// as valid.
     UselessToken {
-        /// The token's name. Its ID is a secret.
+        /// The token's name. The ID is not reported because it is a secret.
         name: String,
-        /// The index of its last change.
+        /// The token's modify index.
         index: Index,
-        /// The reason why its rules are unreadable.
+        /// The reason why the rules cannot be parsed.
         reason: String,
     },
     /// The leader cannot fetch the keys of an auth method. Consecutive failures are reported once.
@@ -68,29 +69,32 @@ pub enum Notice {
         /// The reason for the failure.
         reason: String,
     },
-    /// A client's call was refused.
+    /// A client's call was denied by access control.
     Denied {
-        /// Its token, in words without the secret.
+        /// A description of the call's token that omits its secret.
         token: String,
-        /// The rule that would have allowed it.
+        /// The rule that would have allowed the call.
         rule: String,
     },
-    /// Everything is denied by default, and no token may make others.
+    /// No token is able to create other tokens, because the default policy denies everything and no existing token has
+    /// that permission.
     NoManagementToken {
-        /// What an operator must name to bootstrap access control; 0 if it needs nothing.
+        /// The reset index, or 0 if no reset is needed. To bootstrap access control again, an operator must write this
+        /// index to the reset file.
         reset_index: Index,
     },
-    /// The disk has no room for the log: writes are refused until it has.
+    /// The disk has no space for the log. Writes are rejected until space is available.
     DiskFull,
-    /// The disk has room for the log again.
+    /// The disk has space for the log again.
     DiskHasRoom {
-        /// How long writes were refused.
+        /// How long writes were rejected.
         after: Duration,
     },
 }
 
 impl Notice {
-    /// Returns whether the agent stops with this notice: the owner carries out the remaining outputs, then stops it.
+    /// Returns whether the agent must stop after this notice. If so, the driver must carry out the remaining outputs
+    /// and then stop the agent.
     #[must_use]
     pub const fn is_fatal(&self) -> bool {
         matches!(
@@ -102,17 +106,18 @@ impl Notice {
     }
 }
 
-/// An event in the life of snapshots.
+/// An event that concerns a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SnapshotEvent {
-    /// This agent's own snapshot is on the disk, and the log before it can be compacted.
+    /// This agent has written a snapshot to disk, so the log up to the snapshot can be compacted.
     Taken {
         /// The last log entry in the snapshot.
         position: raft::Position,
         /// The size on disk in bytes.
         bytes: u64,
     },
-    /// A snapshot is being sent to a follower that lacks compacted entries.
+    /// This leader is sending a snapshot to a follower, because the entries that the follower needs have been
+    /// compacted.
     Sending {
         /// The follower.
         to: PeerId,
@@ -128,18 +133,18 @@ pub enum SnapshotEvent {
         /// The size on disk in bytes.
         bytes: u64,
     },
-    /// A leader sent a snapshot that this program cannot read.
+    /// A leader sent a snapshot that this agent cannot read.
     Refused {
         /// The leader.
         from: PeerId,
-        /// The reason why it is unreadable.
+        /// The reason why the snapshot is unreadable.
         reason: String,
     },
-    /// The disk has no room for a snapshot; the agent retries later.
+    /// The disk has no space for a snapshot. The agent will retry later.
     NoRoom,
 }
 
-/// An event among the servers of the cluster.
+/// An event that concerns the cluster's servers.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ServerEvent {
     /// This agent has bootstrapped a cluster.
@@ -148,29 +153,29 @@ pub enum ServerEvent {
         /// The number of initial members.
         members: usize,
     },
-    /// Another server leads.
+    /// Another server has become the leader.
     #[error("New leader elected: {name}")]
     NewLeader {
         /// The leader's node name.
         name: String,
     },
-    /// No cluster is bootstrapped before there are as many servers as expected.
+    /// Bootstrapping is waiting until the expected number of servers has been found.
     #[error("found {found} of {expects} servers; waiting for {} more: {names}", *expects as usize - found)]
     WaitingForOthers {
-        /// The number of servers that are there, this one included.
+        /// The number of servers found, including this one.
         found: usize,
-        /// The number that this agent expects.
+        /// The number of servers that this agent expects.
         expects: u32,
-        /// The names of those that are there.
+        /// The names of the servers found.
         names: String,
     },
-    /// No cluster is bootstrapped, as a server bootstraps one alone.
+    /// This agent is not bootstrapping a cluster, because another server is configured to bootstrap alone.
     #[error("not bootstrapping a cluster: {name} has -bootstrap set and bootstraps a cluster by itself")]
     BootstrapsAlone {
         /// The server's name.
         name: String,
     },
-    /// No cluster is bootstrapped, as servers disagree on the expected number.
+    /// This agent is not bootstrapping a cluster, because the servers disagree on the expected number of servers.
     #[error(
         "not bootstrapping a cluster: {name} expects {expects} servers, but this agent expects {we}; set the same \
         -bootstrap-expect on all servers"
@@ -178,24 +183,24 @@ pub enum ServerEvent {
     ExpectMismatch {
         /// The other server's name.
         name: String,
-        /// The number that the other server expects; 0 if it does not wait for others.
+        /// The number of servers that the other server expects, or 0 if it does not wait for others.
         expects: u32,
-        /// The number that this agent expects.
+        /// The number of servers that this agent expects.
         we: u32,
     },
-    /// No cluster is bootstrapped, as there is one: it will add this agent.
+    /// This agent is not bootstrapping a cluster, because one already exists and will add this agent.
     #[error("not bootstrapping a cluster: {name} is or was already part of a cluster")]
     AlreadyInCluster {
-        /// The name of a server that belongs to it.
+        /// The name of a server in the existing cluster.
         name: String,
     },
-    /// A version of the protocol is in force.
+    /// A new protocol version has become active.
     #[error("protocol version {version} is now active: earlier releases can no longer read this server's data")]
     InForce {
         /// The version.
         version: Protocol,
     },
-    /// The build of a server is too old for the cluster.
+    /// A server's build is too old for the cluster.
     #[error(
         "server {name} cannot participate in the cluster: it supports protocol version {knows}, but the active version \
          is {needed}; upgrade it"
@@ -203,12 +208,12 @@ pub enum ServerEvent {
     TooOld {
         /// The server's name.
         name: String,
-        /// The newest version that it knows.
+        /// The newest version that the server supports.
         knows: Protocol,
-        /// The version that it must know.
+        /// The version that the server must support.
         needed: Protocol,
     },
-    /// No cluster is bootstrapped before a failed server returns or is forced to leave (`force-leave`).
+    /// Bootstrapping is waiting until a failed server returns or is removed with `force-leave`.
     #[error(
         "not bootstrapping a cluster while server {name} is marked as failed: that server may already be part of \
         a cluster"
@@ -217,18 +222,18 @@ pub enum ServerEvent {
         /// The failed server's name.
         name: String,
     },
-    /// This server leads, but its disk is full, hangs or is too slow: another one is asked to lead.
+    /// This server is transferring leadership because its disk is full, stalled or too slow.
     #[error("this server's disk is full, stalled or too slow: transferring leadership to server {to}")]
     HandsOver {
-        /// The other server.
+        /// The server that is asked to take over.
         to: PeerId,
     },
-    /// Autopilot has given a server a vote.
+    /// Autopilot has promoted a server to voter.
     #[error("promoted {name} ({address}) to voter: it has been healthy for long enough")]
     Promoted {
         /// The server's name.
         name: String,
-        /// Its address.
+        /// The server's address.
         address: SocketAddr,
     },
     /// Autopilot has removed a dead server from the cluster.
@@ -237,18 +242,19 @@ pub enum ServerEvent {
     RemovedDead {
         /// The server's name.
         name: String,
-        /// Its address.
+        /// The server's address.
         address: SocketAddr,
-        /// The time since this leader last heard it, or was elected.
+        /// The time since this leader last received a message from the server, or since this leader was elected.
         silent_for: Duration,
     },
-    /// A server is not added to the cluster, as both it and another one bootstrap alone.
+    /// A server was not added to the cluster, because both that server and another server are configured to bootstrap
+    /// alone.
     #[error("not adding {name} to the cluster: more than one server has -bootstrap set; set it on one server only")]
     SecondBootstrap {
         /// The server's name.
         name: String,
     },
-    /// An attempt to replicate the primary datacenter's tokens has failed, and will be repeated.
+    /// An attempt to replicate the primary datacenter's tokens has failed and will be retried.
     #[error("acl: token replication from {primary} failed: {reason}")]
     ReplicationFailed {
         /// The primary datacenter.
@@ -264,22 +270,23 @@ pub enum ServerEvent {
         /// The primary datacenter.
         primary: String,
     },
-    /// The leader has created the configured management token in a cluster that has had tokens before.
+    /// The leader has created the management token from its configuration, although the cluster already had other
+    /// tokens.
     #[error(
         "acl: created the missing management token configured in acl.tokens.initial_management (acl_master_token); to \
          delete it permanently, also remove that setting from all servers"
     )]
     InitialTokenCreated,
-    /// This server leads and cannot commit entries.
+    /// This server is the leader but cannot commit entries.
     #[error("writes are failing, but reads still work: {cause}")]
     CannotCommit {
         /// The cause.
         cause: CommitFailure,
     },
-    /// This server commits entries again.
+    /// This server is committing entries again.
     #[error("the cluster is committing writes again")]
     CommitsAgain,
-    /// A follower needs a snapshot although it has not caught up from the last one.
+    /// A follower is still catching up after one snapshot and already needs another.
     #[error(
         "server {name} needs another snapshot before it has caught up from the previous one: its network or disk may \
          be too slow for the write rate"
@@ -293,7 +300,7 @@ pub enum ServerEvent {
 /// An event in the gossip pool.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PoolEvent {
-    /// A member has joined, or is back.
+    /// A member has joined or rejoined.
     #[error("{name} at {address} has joined")]
     Joined {
         /// The member's name.
@@ -301,7 +308,7 @@ pub enum PoolEvent {
         /// The member's gossip address.
         address: SocketAddr,
     },
-    /// A member has new tags or another address.
+    /// A member's tags or address have changed.
     #[error("{name} at {address} has changed its tags or address")]
     Updated {
         /// The member's name.
@@ -309,7 +316,7 @@ pub enum PoolEvent {
         /// The member's gossip address.
         address: SocketAddr,
     },
-    /// A member does not answer any more and has not announced that it leaves.
+    /// A member has stopped responding without announcing that it is leaving.
     #[error("{name} at {address} has failed")]
     Failed {
         /// The member's name.
@@ -317,7 +324,7 @@ pub enum PoolEvent {
         /// The member's last gossip address.
         address: SocketAddr,
     },
-    /// A member left on purpose, or was forced to after it failed.
+    /// A member has left gracefully, or was forced to leave after it failed.
     #[error("{name} at {address} has left")]
     Left {
         /// The member's name.
@@ -325,31 +332,31 @@ pub enum PoolEvent {
         /// The member's last gossip address.
         address: SocketAddr,
     },
-    /// A failed or left member was removed from the pool.
+    /// A member that had failed or left was removed from the pool.
     #[error("removed {name} from the member list: it had failed or left")]
     Reaped {
         /// The member's name.
         name: String,
     },
-    /// Others took this agent for failed, and it refuted that.
+    /// Other members reported that this agent had failed, and this agent has refuted the report.
     #[error("refuted a report that this agent has failed: check for UDP packet loss or an overloaded machine")]
     Refuted,
-    /// Two agents have the same name, or one has moved and not all members know yet. The one that was known first keeps
-    /// the name.
+    /// Two addresses claim the same node name. Either two agents have that name, or one agent has changed its address
+    /// and some members do not know this yet. The agent that was known first keeps the name.
     #[error(
         "two agents claim the node name {name}: the agent at {known} keeps the name, and the claim from {claimed} is \
          rejected"
     )]
     Conflict {
-        /// The name: this agent's own, or that of another member.
+        /// The contested name, which may be this agent's or another member's.
         name: String,
         /// The address of the agent that keeps the name.
         known: SocketAddr,
-        /// The address of the agent that claims it.
+        /// The address of the agent whose claim is rejected.
         claimed: SocketAddr,
     },
-    /// Most members know another agent by this agent's name, and that agent answers to it. This agent is out of the
-    /// pool and silent, and ends ([`Notice::is_fatal`]).
+    /// According to most members, this agent's name belongs to another live agent. This agent leaves the pool, stops
+    /// gossiping and exits ([`Notice::is_fatal`]).
     #[error(
         "the node name {name} belongs to the agent at {holder}: give this agent another name. If this agent is a \
          clone of the other one, also empty its data directory"
@@ -357,86 +364,87 @@ pub enum PoolEvent {
     NameLost {
         /// This agent's name.
         name: String,
-        /// The address of the agent that has it.
+        /// The address of the agent that holds the name.
         holder: SocketAddr,
     },
-    /// Two agents have the same ID: one runs on a copy of the other's data. The one that was known first keeps it, and the
-    /// other is not taken into the pool.
+    /// Two agents have the same ID, because one runs on a copy of the other's data directory. The agent that was known
+    /// first keeps the ID, and the other is not admitted to the pool.
     #[error(
-        "two agents have the same node ID, so one runs on a copy of the other's data directory: {known} at {at} keeps \
-         the ID, and {claimed_by} at {claimed} is rejected"
+        "two agents have the same node ID, so one of them uses a copy of the other's data directory: {known} at {at} \
+         keeps the ID, and {claimed_by} at {claimed} is rejected"
     )]
     IdConflict {
         /// The name of the agent that keeps the ID.
         known: String,
-        /// Its address.
+        /// The address of the agent that keeps the ID.
         at: SocketAddr,
-        /// The name of the other agent.
+        /// The name of the rejected agent.
         claimed_by: String,
-        /// The other agent's address.
+        /// The address of the rejected agent.
         claimed: SocketAddr,
     },
-    /// This agent's ID belongs to another one that is alive. This agent is out of the pool and silent, and ends
+    /// This agent's ID belongs to another live agent. This agent leaves the pool, stops gossiping and exits
     /// ([`Notice::is_fatal`]).
     #[error(
         "the node ID of this agent belongs to {holder} at {at}: start this agent with an empty data directory instead \
          of a copy"
     )]
     IdLost {
-        /// The name of the agent that has it.
+        /// The name of the agent that holds the ID.
         holder: String,
-        /// Its address.
+        /// The address of the agent that holds the ID.
         at: SocketAddr,
     },
-    /// A server of the pool of all datacenters says that it belongs to this datacenter, and is not in its pool: two datacenters have one
-    /// name.
+    /// A server in the WAN pool claims to belong to this datacenter but is not in the LAN pool. This means that two
+    /// datacenters have the same name.
     #[error(
         "server {name} at {address} belongs to a different datacenter with the same name as this one, so requests from \
          here never reach it. Rename one of the two datacenters"
     )]
     SameDatacenter {
-        /// The server's name in the pool.
+        /// The server's name in the WAN pool.
         name: String,
-        /// Its address there.
+        /// The server's address in the WAN pool.
         address: SocketAddr,
     },
-    /// A server of the pool of all datacenters names a datacenter that it does not belong to: two datacenters have one name.
+    /// A server in the WAN pool uses the name of a datacenter but is not part of that datacenter. This means that two
+    /// datacenters have the same name.
     #[error(
-        "server {name} at {address} uses the datacenter name {datacenter}, which belongs to a different datacenter, so \
-         requests for {datacenter} never reach it. Rename that server's datacenter. If that datacenter replaces the \
-         former {datacenter}, start its servers with -datacenter-id={expected} instead"
+        "server {name} at {address} uses the datacenter name {datacenter}, which belongs to a different datacenter, \
+         so requests for {datacenter} never reach this server. Rename the server's datacenter or, if it replaces the \
+         former {datacenter}, start its servers with -datacenter-id={expected}"
     )]
     NameTaken {
-        /// The server's name in the pool.
+        /// The server's name in the WAN pool.
         name: String,
-        /// Its address there.
+        /// The server's address in the WAN pool.
         address: SocketAddr,
-        /// The datacenter.
+        /// The datacenter name that the server claims.
         datacenter: String,
-        /// The ID by which this agent knows the datacenter.
+        /// The ID that this agent has recorded for the datacenter.
         expected: Uuid,
     },
-    /// Servers of the pool of all datacenters have the name of one datacenter and different IDs, and this agent does not know to which the
-    /// name belongs.
+    /// Servers in the WAN pool report the same datacenter name but different datacenter IDs. This agent cannot
+    /// determine which ID is the right one for that name.
     #[error(
         "servers that use the datacenter name {datacenter} have different datacenter IDs, and requests for that name \
          may reach any of them: {servers}. If these are two datacenters, rename one of them"
     )]
     NameUndecided {
-        /// The datacenter.
+        /// The contested datacenter name.
         datacenter: String,
         /// The servers with their IDs.
         servers: String,
     },
-    /// An agent of another pool, most likely of another datacenter, sends gossip to this one. Reported once for each
-    /// address.
+    /// An agent from another pool, most likely in another datacenter, is sending gossip to this agent. Reported once
+    /// per address.
     #[error("dropping gossip from the agent at {from}: it belongs to another datacenter or gossip pool")]
     ForeignAgent {
         /// The sender's address.
         from: IpAddr,
     },
-    /// An agent's gossip is refused: it has another gossip encryption key or none, or another version. Reported once for
-    /// each address and reason.
+    /// This agent rejects another agent's gossip, because the gossip uses a different encryption key, no key, or a
+    /// different version. Reported once per address and reason.
     #[error("dropping gossip from the agent at {from}: {reason}")]
     RefusedAgent {
         /// The sender's address.
@@ -444,66 +452,67 @@ pub enum PoolEvent {
         /// The reason.
         reason: gossip::packet::Malformed,
     },
-    /// The configuration has a gossip encryption key that the keyring in the data directory lacks. The keyring counts.
+    /// The configured gossip encryption key is not in the data directory's keyring. The keyring takes precedence.
     #[error(
         "the gossip key in the configuration is NOT used: the keyring {file} in the data directory takes precedence \
          and does not contain that key. If the cluster has rotated its key, update the encrypt setting. To rotate the \
          key, see docs/guide/security.md#replacing-a-key"
     )]
     KeyUnused {
-        /// The file of the keyring.
+        /// The keyring file.
         file: &'static str,
     },
-    /// The agents from the configuration are joined.
+    /// This agent has joined the pool through the configured agents.
     #[error("joined the gossip pool: {contacted} of the configured agents responded")]
     RetrySucceeded {
-        /// The number of configured agents that answered.
+        /// The number of configured agents that responded.
         contacted: usize,
     },
-    /// None of the agents from the configuration has answered. Another attempt follows.
+    /// None of the configured agents responded. The agent will try again.
     #[error("attempt {attempt} to join the configured agents failed, retrying in {again_in:.1?}: {reason}")]
     RetryFailed {
-        /// The number of the attempt, from 1.
+        /// The number of the attempt, starting at 1.
         attempt: u32,
-        /// The errors of all agents.
+        /// The errors from all agents that were tried.
         reason: String,
         /// The time until the next attempt.
         again_in: Duration,
     },
-    /// The last allowed attempt to join the configured agents has failed. The agent ends ([`Notice::is_fatal`]).
+    /// The agent could not join any of the configured agents and has no attempts left. The agent exits
+    /// ([`Notice::is_fatal`]).
     #[error("gave up joining the configured agents after {attempts} attempts: {reason}")]
     GaveUp {
         /// The number of attempts.
         attempts: u32,
-        /// The errors of all agents in the last attempt.
+        /// The errors of the last attempt, from all agents that were tried.
         reason: String,
     },
-    /// This agent has rejoined the members of its previous run.
+    /// This agent has rejoined the members that it knew before its restart.
     #[error("rejoined the previously known members through {address}")]
     Rejoined {
-        /// The address of the member that answered.
+        /// The address of the member that responded.
         address: SocketAddr,
     },
-    /// None of the members of the previous run has answered. The agent retries as long as it is alone.
+    /// None of the previously known members responded. The agent keeps retrying while it is alone in the pool.
     #[error("none of the {asked} previously known members responded; retrying every {again_in:.1?}")]
     RejoinFailed {
-        /// The number of members that were asked.
+        /// The number of members that were contacted.
         asked: usize,
         /// The time between two attempts.
         again_in: Duration,
     },
-    /// A discovery command has failed in an attempt of `retry_join` that succeeded nevertheless.
+    /// A discovery command failed, but the `retry_join` attempt succeeded anyway.
     #[error("{reason}")]
     DiscoveryFailed {
         /// The program's name and the cause of the failure.
         reason: String,
     },
-    /// The state file of the pool from a previous run is unreadable.
+    /// The agent cannot read the gossip state file that it saved before the restart.
     #[error("cannot read {file}, so it will be recreated: {reason}")]
     Unreadable {
         /// The state file.
         file: FileName,
-        /// The reason why it is unreadable.
+        /// The reason why the file is unreadable.
         reason: String,
     },
 }

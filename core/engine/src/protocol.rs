@@ -10,9 +10,11 @@
 //!   A forwarded read takes its filter along. Transactions have the verb `get-or-empty`, and errors name rate limits.
 //!   Datacenters store auth methods, binding rules and their own local tokens. Servers report their recent activity.
 //!   Prefixes can have key history, for which commands carry their time and author.
+//!   An agent that supports this version reads replies on the connections that it has opened.
 //!
-//! A message is encoded in the oldest version that can represent its content, as determined by its layout (`peers/layout/`). A
-//! log command may only use features of the version that is *in force*: see [`Store::protocol`](crate::store::Store::protocol).
+//! A message is encoded in the oldest version that can represent its content, as determined by its layout
+//! (`peers/layout/`). A log command may only use features of the cluster's *active* version (see
+//! [`Store::protocol`](crate::store::Store::protocol)).
 
 use std::fmt;
 
@@ -21,10 +23,11 @@ use serde::{Deserialize, Serialize};
 /// The member tag that holds an agent's build, such as `0.1.0 (89cece7)`.
 pub const BUILD_TAG: &str = "lictor";
 
-/// The member tag that holds the newest protocol version that an agent supports. An agent without it supports the base version.
+/// The name of the gossip tag that holds an agent's newest supported protocol version. An agent without this tag
+/// supports the base version.
 pub const PROTOCOL_TAG: &str = "lictor_protocol";
 
-/// The member tag that holds the version of the gossip protocol that an agent speaks.
+/// The member tag that holds an agent's gossip protocol version.
 pub const GOSSIP_TAG: &str = "lictor_gossip";
 
 /// A version of the protocol.
@@ -34,7 +37,7 @@ pub struct Protocol(pub u16);
 impl Protocol {
     /// The base version, which every agent supports.
     pub const V7: Self = Self(7);
-    /// Records the version in force as a log entry.
+    /// Records the active version as a log entry.
     pub const V8: Self = Self(8);
     /// Adds ACL policies and roles. A restore is applied only once, even if its steps are repeated.
     pub const V9: Self = Self(9);
@@ -43,8 +46,9 @@ impl Protocol {
     /// The newest version that this build supports.
     pub const NEWEST: Self = Self::V10;
 
-    /// Returns the file format version to write while this protocol version is in force. `base` is the format version of the base
-    /// protocol. While the base protocol is in force, a release that supports only that protocol can read all files.
+    /// Returns the file format version that corresponds to this protocol version. Agents write that format while this
+    /// protocol version is active. The base protocol maps to `base`, so releases that support only the base protocol
+    /// can still read all files.
     #[must_use]
     pub(crate) fn of_files(self, base: u32) -> u32 {
         if self == Self::default() { base } else { self.0.into() }

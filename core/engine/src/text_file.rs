@@ -1,9 +1,10 @@
-//! The one reader for text files that people save: configuration, rules, tokens and plans.
+//! Decodes hand-edited text files, such as configuration files, ACL rules, tokens and plans.
 
-/// Returns the text of a file without its byte-order mark. The mark also identifies UTF-16, as PowerShell saves it.
+/// Decodes a file and strips its byte-order mark. The mark is also used to detect UTF-16, which PowerShell writes.
 ///
 /// # Errors
-/// Fails with a sentence for the user if the bytes are neither UTF-8 nor UTF-16 with a mark.
+///
+/// Fails with a message for the user unless the bytes are UTF-8, or UTF-16 with a byte-order mark.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
     match bytes {
         [0xEF, 0xBB, 0xBF, text @ ..] => utf8(text),
@@ -13,13 +14,14 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
     }
 }
 
-/// Returns the token in a file, without the white space around it. The token is empty if the file has no other text.
+/// Returns the token in a file, with surrounding whitespace removed. The token is empty if the file contains only
+/// whitespace.
 ///
 /// # Errors
-/// Fails as [`decode`] does, or if the file contains more than a token. The error does not quote the file.
+/// Fails if [`decode`] fails or the file contains more than a token. The error does not quote the file.
 pub fn token(bytes: &[u8]) -> Result<String, String> {
     let text = decode(bytes)?;
-    // Besides white space: another byte-order mark, a zero-width space, and the end-of-file mark of DOS.
+    // Also trim a second byte-order mark, zero-width spaces, and the DOS end-of-file mark.
     let token = text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}' | '\u{1a}'));
     if token.contains('\0') {
         return Err(
@@ -55,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_tell_the_encoding_and_are_no_text() {
+    fn byte_order_mark_selects_the_encoding_and_is_stripped() {
         let text = "{\"a\": \"\u{e4}\u{1f600}\"}";
         let utf16 = |bytes: fn(u16) -> [u8; 2]| {
             std::iter::once(0xFEFF).chain(text.encode_utf16()).flat_map(bytes).collect::<Vec<u8>>()
@@ -78,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn other_encodings_are_named_with_their_place() {
+    fn invalid_encoding_is_reported_with_its_position() {
         let error = decode(b"{\n  \"name\": \"M\xFCller\"}").unwrap_err();
         assert_eq!(error, "invalid UTF-8 at line 2 column 13: save the file as UTF-8");
         assert!(decode(b"\xFF\xFE{").unwrap_err().contains("UTF-16"));

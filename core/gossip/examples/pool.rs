@@ -1,5 +1,6 @@
-//! Five members in memory form a pool. One of them dies, and the others detect it. Run it with
-//! `cargo run -p lictor-gossip --example pool`: it prints the same every time, as all randomness comes from seeds.
+//! An example in which five in-memory members form a pool. One of them fails, and the others detect the failure. Run it
+//! with `cargo run -p lictor-gossip --example pool`. The output is the same every time, because all randomness is
+//! seeded.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -37,7 +38,7 @@ fn deliver(pool: &mut Pool, now: Instant) {
     }
 }
 
-/// Runs the pool: the clock jumps from one timeout to the next.
+/// Runs the pool for `time`, advancing the clock from one timeout to the next. Returns the end time.
 fn run(pool: &mut Pool, from: Instant, time: Duration) -> Instant {
     let end = from + time;
     while let Some(now) = pool.values().filter_map(Gossip::poll_timeout).min().filter(|now| *now <= end) {

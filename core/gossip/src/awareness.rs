@@ -1,43 +1,44 @@
-//! Local health: does this member itself respond too slowly? (Lifeguard, section IV-A: local health aware probe.)
+//! Local health awareness, which detects that this member itself is slow (Lifeguard, section IV-A: local health aware
+//! probe).
 //!
-//! A member that cannot process its messages in time sees everybody fail. It can notice two signs: answers that
-//! *several* others should have sent are missing, or others suspect it. Each such sign raises a score, and each
-//! answered probe lowers it. The higher the score, the more time the member gives to others.
+//! A member that cannot process its messages in time sees all other members as failing. There are two signs that the
+//! member itself is slow: it misses replies from *several* members, or other members suspect it. Each sign raises the
+//! member's health score, and each successful probe lowers the score. A higher score lengthens the member's timeouts.
 
 use lictor_base::time::Duration;
 
-/// The local health score of a member: 0 is healthy.
+/// The local health score of a member, where 0 is healthy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Awareness {
     score: u32,
-    /// The limit of the multiplier, one above the highest score.
+    /// The maximum timeout multiplier, which is one more than the maximum score.
     max: u32,
 }
 
 impl Awareness {
-    /// Creates the score of a healthy member that will multiply its timeouts by at most `max`.
+    /// Creates a healthy score. Timeouts will be multiplied by at most `max`.
     #[must_use]
     pub fn new(max: u32) -> Self {
         Self { score: 0, max: max.max(1) }
     }
 
-    /// Raises the score after this many bad signs.
+    /// Raises the score by `by`, up to the maximum.
     pub fn worsen(&mut self, by: u32) {
         self.score = self.score.saturating_add(by).min(self.max - 1);
     }
 
-    /// Lowers the score after a good sign.
+    /// Lowers the score by one, down to 0.
     pub fn improve(&mut self) {
         self.score = self.score.saturating_sub(1);
     }
 
-    /// Returns the score: 0 is healthy.
+    /// Returns the score, where 0 is healthy.
     #[must_use]
     pub const fn score(self) -> u32 {
         self.score
     }
 
-    /// Returns the timeout to use where a healthy member would use `time`.
+    /// Scales the timeout `time` by the score plus one.
     #[must_use]
     pub fn scale(self, time: Duration) -> Duration {
         time * (self.score + 1)

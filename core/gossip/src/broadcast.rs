@@ -1,12 +1,13 @@
-//! Dissemination: every member passes each broadcast on a few times (SWIM, section 4.1: infection-style dissemination).
+//! Dissemination: every member retransmits each broadcast a few times (SWIM, section 4.1: infection-style
+//! dissemination).
 //!
-//! Every datagram to another member carries as many broadcasts as it has room for. While broadcasts are queued, they
-//! are also sent to a few random members in datagrams of their own. The least sent go first, so that new ones spread
-//! fastest. A broadcast that was sent `mult · log10(n + 1)` times has reached everybody with high probability, and is
+//! Every outgoing datagram carries as many broadcasts as fit. While broadcasts are queued, they are also sent to a few
+//! random members in dedicated datagrams. Broadcasts with the fewest transmissions go first, so that new ones spread
+//! fastest. After `mult · log10(n + 1)` transmissions, a broadcast has reached all members with high probability and is
 //! dropped. A new broadcast about a member replaces an older one about the same member.
 //!
-//! There are three queues: membership goes before intents, and intents before user events, so that a flood of events
-//! never delays failure detection.
+//! There are three queues, in order of priority: membership claims, intents and user events. A flood of events
+//! therefore never delays failure detection.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -20,12 +21,13 @@ use super::message::Message;
 use super::packet::{self, Packer};
 use super::{Due, Gossip, Phase};
 
-/// The number of broadcasts that may fail to fit into the rest of a datagram before no more are tried.
-const MISFITS: usize = 16;
-/// The most packets that wait for the owner.
-const OUTBOX: usize = 8192;
+/// The maximum number of broadcasts to skip while filling a datagram. A broadcast is skipped if it does not fit into
+/// the remaining space.
+const MAX_SKIPPED: usize = 16;
+/// The maximum number of outgoing packets that are queued for the driver.
+const MAX_OUTBOX_PACKETS: usize = 8192;
 
-/// The rank of a broadcast in its queue: the least sent first, and of those the newest.
+/// The sort key of a broadcast in its queue: fewest transmissions first, then newest first.
 type Rank = (u32, Reverse<u64>);
 
 #[derive(Clone, Debug)]
@@ -36,7 +38,8 @@ struct Item {
 
 /// A queue of broadcasts of one kind.
 ///
-/// Invariants: `by_subject` holds the ranks of exactly those items that have a subject; no subject occurs twice.
+/// Invariants: `by_subject` maps the subject of each item to the item's rank, and holds nothing else. No two items have
+/// the same subject.
 #[derive(Clone, Debug, Default)]
 pub struct Queue {
     items: BTreeMap<Rank, Item>,
@@ -45,8 +48,8 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// Adds a broadcast, which replaces one with the same subject. Beyond `depth`, those that were sent most often are
-    /// dropped. Returns how many were.
+    /// Adds a broadcast, replacing any with the same subject. If the queue then exceeds `depth`, drops the broadcasts
+    /// that were sent most often. Returns the number dropped.
     pub fn push(&mut self, subject: Option<Name>, bytes: Bytes, depth: usize) -> u64 {
         self.pushed += 1;
         let rank = (0, Reverse(self.pushed));
@@ -68,16 +71,17 @@ impl Queue {
         }
     }
 
-    /// Fills a packet. A broadcast that was sent `limit` times is removed. Without a limit the packet does not count,
-    /// because its receiver may not be alive to pass it on.
+    /// Fills a packet with broadcasts, and removes the broadcasts that have been sent `limit` times. If `limit` is
+    /// `None`, this transmission is not counted. Pass `None` if the receiver may be dead and so cannot forward the
+    /// broadcasts.
     pub fn fill(&mut self, packer: &mut Packer, limit: Option<u32>) {
-        let (mut sent, mut misfits) = (Vec::new(), 0);
+        let (mut sent, mut skipped) = (Vec::new(), 0);
         for (rank, item) in &self.items {
             if packer.push(&item.bytes) {
                 sent.push(*rank);
             } else {
-                misfits += 1;
-                if misfits == MISFITS {
+                skipped += 1;
+                if skipped == MAX_SKIPPED {
                     break;
                 }
             }
@@ -123,7 +127,7 @@ impl Queue {
 pub struct Broadcasts {
     /// Claims about members.
     pub members: Queue,
-    /// Intents.
+    /// Intents to leave or to stay in the pool.
     pub intents: Queue,
     /// User events.
     pub events: Queue,
@@ -144,12 +148,12 @@ impl Broadcasts {
 }
 
 impl Gossip {
-    /// Queues a message for all members.
+    /// Queues a message for broadcast to all members.
     pub(super) fn broadcast(&mut self, message: &Message) {
         let bytes = packet::encode(message);
         let depth = self.options.queue_depth;
         if bytes.len() + self.sealer.overhead() > self.options.datagram_bytes {
-            // It would never fit into a datagram.
+            // The message would never fit in a datagram.
             self.counters.overflowed += 1;
             return;
         }
@@ -167,12 +171,12 @@ impl Gossip {
         }
     }
 
-    /// Sends queued broadcasts to a few members, and sets the timer again while there are more.
+    /// Sends queued broadcasts to a few members, and rearms the timer if any remain queued.
     pub(super) fn gossip(&mut self) {
         let (to_dead, now) = (self.options.gossip_to_dead, self.now);
         let mut targets = self.pick(self.options.gossip_nodes, |member| member.state.is_live());
         if targets.is_empty() {
-            // Where most members are gone, all draws may miss the few that are left.
+            // If most members have failed or left, random sampling may miss the few live ones.
             let live = self.probe_list.iter().filter(|name| self.members[*name].state.is_live());
             targets.extend(live.take(self.options.gossip_nodes).cloned());
         }
@@ -183,7 +187,7 @@ impl Gossip {
             let to = self.members[target].address;
             self.send(to, &[]);
         }
-        // One recently dead member gets them, too: it may be alive and want to refute its death.
+        // Also send to one recently dead member, which may be alive and need to refute its death.
         let dead = if self.members.len() > self.live {
             self.pick(1, |member| !member.state.is_live() && member.age(now) < to_dead).pop()
         } else {
@@ -194,7 +198,7 @@ impl Gossip {
             self.send_uncounted(to, &[]);
         }
         if targets.is_empty() {
-            // There is nobody to tell. Members that join later get the full state.
+            // There are no live members to send to. Members that join later receive the full state.
             self.broadcasts = Broadcasts::default();
         }
         self.next_gossip = self.now + self.options.gossip_interval;
@@ -212,8 +216,8 @@ impl Gossip {
         self.send_packed(to, messages, Some(limit));
     }
 
-    /// Sends messages as [`send`](Self::send) does, to a member that may not be alive: the broadcasts do not count as
-    /// sent.
+    /// Sends messages like [`send`](Self::send), but does not count the broadcasts as transmitted. Use this for a
+    /// member that may not be alive.
     pub(super) fn send_uncounted(&mut self, to: SocketAddr, messages: &[Message]) {
         self.send_packed(to, messages, None);
     }
@@ -243,9 +247,9 @@ impl Gossip {
         }
     }
 
-    /// Hands a packet to the owner, unless too many wait already.
+    /// Queues a packet for the driver, or drops it if the outbox is full.
     pub(super) fn put_out(&mut self, transmit: Transmit) {
-        if self.outbox.len() < OUTBOX {
+        if self.outbox.len() < MAX_OUTBOX_PACKETS {
             self.outbox.push_back(transmit);
         } else {
             self.counters.overflowed += 1;
@@ -264,7 +268,7 @@ mod tests {
         vec![tag; length].into()
     }
 
-    /// Returns the first byte of each item in the next packet with `room` bytes.
+    /// Fills a packet that has `room` bytes of payload, and returns the first byte of each item in it.
     fn fill(queue: &mut Queue, room: usize, limit: u32) -> Vec<u8> {
         let mut packer = Packer::new(0, HEADER_BYTES + room);
         queue.fill(&mut packer, Some(limit));
@@ -342,7 +346,7 @@ mod tests {
                 queue.push(subject, bytes(0, *length), 40);
             }
             prop_assert!(queue.len() <= 40);
-            // Every packet has room for the longest item, and so sends at least one.
+            // The longest item fits in every packet, so each packet sends at least one item.
             let bound = queue.len() * limit as usize;
             for _ in 0..bound {
                 queue.fill(&mut Packer::new(0, HEADER_BYTES + 100), Some(limit));

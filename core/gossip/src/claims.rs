@@ -1,8 +1,8 @@
-//! Claims about members, ourselves included: how they are merged, passed on and refuted.
+//! Merges, rebroadcasts and refutes claims about members, including claims about the local member.
 //!
-//! A claim about another member is merged if it is newer than what is known ([`member`](crate::member)), and then
-//! broadcast. A claim about ourselves that is wrong is refuted in a higher incarnation (SWIM, section 4.2). Intents are
-//! handled likewise.
+//! If a claim about another member is newer than the known state, the claim is merged and then rebroadcast (see
+//! [`member`](crate::member)). A false claim about the local member is refuted with a higher incarnation (SWIM, section
+//! 4.2). Intents are handled in the same way.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -16,21 +16,23 @@ use super::{Due, Gossip, Phase};
 use lictor_base::id::Incarnation;
 use lictor_base::time::{Duration, Instant};
 
-/// The most names whose conflicts, or early intents, are remembered.
+/// The maximum size of the conflict table, and of the table of early intents. An early intent is one that arrived
+/// before its member was known.
 const MAX_REMEMBERED: usize = 1024;
-/// The time after which the same conflict is reported again.
+/// The minimum interval between reports of the same conflict.
 const CONFLICT_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The number of probe intervals after which we ask again whether our name is free.
-const ASK_AGAIN_AFTER_PROBES: u32 = 5;
+/// The delay before the local member checks again whether its name is free, in probe intervals.
+const RECHECK_AFTER_PROBES: u32 = 5;
 
 impl Gossip {
-    /// Handles a claim about a member. `from` is the member that suspects it or declares it dead, if the claim does.
+    /// Handles a claim about a member. For a suspect or dead claim, `from` is the member that makes the accusation.
     pub(super) fn handle_claim(&mut self, name: &Name, claim: &Claim, from: &Name) {
         let known = self.members.get(name).map_or(Incarnation(0), |member| member.incarnation);
         let mut claim = Cow::Borrowed(claim);
         if *name == self.name || claim.state == State::Alive {
-            // As far as it is followed, it is true: a member that speaks in this incarnation has been in the others.
+            // Clamp the incarnation instead of rejecting the claim. The claim stays true, because the member has passed
+            // through all lower incarnations.
             let highest = bounds::announcement(known);
             if claim.incarnation > highest {
                 claim.to_mut().incarnation = highest;
@@ -41,7 +43,7 @@ impl Gossip {
         }
         let claim = &*claim;
         if *name == self.name {
-            return self.handle_claim_of_us(claim);
+            return self.handle_claim_about_self(claim);
         }
         if self.refuses_id(name, claim) {
             return;
@@ -51,18 +53,19 @@ impl Gossip {
         };
         if member.conflicts_with(claim) {
             let (known, same) = (member.address, member.is_same_agent(claim));
-            // Two runs of one agent settle this between themselves.
+            // Two runs of the same agent resolve the conflict between themselves, so it is not reported.
             let claimed = claim.profile.as_ref().map(|profile| profile.address).filter(|_| !same);
             return claimed.into_iter().for_each(|claimed| self.conflict(name, known, claimed));
         }
         let (before, was_live) = (member.status(), member.state.is_live());
         let merged = member.merge(claim);
         if merged.profile || !was_live {
-            // A member may be back unchanged, and have been gone when we learned of it.
+            // Record the ID even if the profile is unchanged. The member may have been dead when it was added, and IDs
+            // of dead members are not recorded.
             self.ids.note(member);
         }
         if merged.profile && member.name.as_str() != name.as_str() {
-            // Another one has taken the place of a member that wrote the name in other letters.
+            // A new member has replaced one whose name differs only in case, so update the stored spelling.
             member.name = name.clone();
             let member = self.members.remove(name).expect("the member was looked up above");
             self.members.insert(name.clone(), member);
@@ -97,7 +100,8 @@ impl Gossip {
         self.pool_events.push_back(Event::Suspected { name: name.clone(), from: from.clone() });
     }
 
-    /// Lets another member's suspicion confirm ours, if it is about the same incarnation.
+    /// Counts another member's suspicion as a confirmation of the existing suspicion. Both must concern the same
+    /// incarnation.
     fn confirm(&mut self, name: &Name, claim: &Claim, from: &Name) {
         let Some(suspicion) = self.suspicions.get_mut(name) else { return };
         let same = claim.state == State::Suspect && claim.incarnation == suspicion.incarnation;
@@ -108,7 +112,8 @@ impl Gossip {
         }
     }
 
-    /// Tells a suspected member that it is, or declares it dead, because it did not refute the suspicion in time.
+    /// Takes the next step of a suspicion. The first step notifies the suspected member. The second step declares the
+    /// member dead, because it has not refuted the suspicion in time.
     pub(super) fn advance_suspicion(&mut self, name: &Name) {
         if let Some(suspicion) = self.suspicions.get_mut(name) {
             if suspicion.tell(self.now) {
@@ -123,8 +128,8 @@ impl Gossip {
         }
     }
 
-    /// Handles a claim about an unknown member. Only live members are added in this way: without an address, a claim
-    /// about a dead one is useless.
+    /// Handles a claim about an unknown member. Only live members are added, because a claim about a dead member
+    /// contains no address.
     fn handle_claim_of_unknown(&mut self, name: &Name, claim: &Claim, from: &Name) {
         let Some(profile) = claim.profile.clone().filter(|_| claim.state.is_live()) else { return };
         let member = Member::new(name.clone(), profile, claim.incarnation, State::Alive, self.now);
@@ -133,7 +138,7 @@ impl Gossip {
         }
     }
 
-    /// Adds a member that was not known. Returns whether there was room.
+    /// Adds a new member. Returns `false` if the pool is full or the current packet has already added too many members.
     pub(super) fn add_member(&mut self, mut member: Member) -> bool {
         if self.members.len() >= self.options.max_members {
             self.counters.members_refused += 1;
@@ -156,7 +161,7 @@ impl Gossip {
         }
         self.ids.note(&member);
         self.members.insert(name.clone(), member);
-        // The place in the probe list is random: new members should not always wait for a whole round.
+        // Insert at a random position, so that a new member does not always wait a full round for its first probe.
         self.probe_list.push(name.clone());
         let at = self.rng.below(self.probe_list.len() as u64) as usize;
         let last = self.probe_list.len() - 1;
@@ -165,7 +170,8 @@ impl Gossip {
         true
     }
 
-    /// Returns the message with what we believe of a member. `from` is the member that suspects it or declares it dead.
+    /// Returns a message that reports the known state of `member`. If `member` is suspect or dead, `from` is the
+    /// accuser.
     pub(super) fn claim_message(&self, member: &Member, from: &Name) -> Option<Message> {
         let (name, incarnation, from) = (member.name.clone(), member.incarnation, from.clone());
         Some(match member.state {
@@ -176,14 +182,16 @@ impl Gossip {
         })
     }
 
-    /// Broadcasts a claim that was merged. If we were alone, there is nobody to tell: whoever sent the claim knows it.
+    /// Rebroadcasts a merged claim. Does nothing if the local member was alone before the current exchange, because the
+    /// sender's pool already knows the claim.
     fn rebroadcast(&mut self, message: &Message) {
         if !self.suppress_rebroadcast {
             self.broadcast(message);
         }
     }
 
-    /// Updates the count of live members after a change, and reports the change. `before` is the status before it.
+    /// Updates the count of live members after a change, and emits the matching event. `before` is the member's
+    /// previous status.
     fn report_change(&mut self, name: &Name, before: Option<Status>, profile_changed: bool) {
         let Some(member) = self.members.get_mut(name) else { return };
         let after = member.status();
@@ -204,8 +212,8 @@ impl Gossip {
         self.pool_events.push_back(event(member.clone()));
     }
 
-    /// Handles a claim about ourselves.
-    fn handle_claim_of_us(&mut self, claim: &Claim) {
+    /// Handles a claim about the local member.
+    fn handle_claim_about_self(&mut self, claim: &Claim) {
         let us = &self.members[&self.name];
         if self.phase != Phase::Active || claim.incarnation < us.incarnation {
             return;
@@ -215,10 +223,10 @@ impl Gossip {
             && profile.address != known
             && claim.state.is_live()
         {
-            // Either another member uses our name, or the others have not noticed yet that we moved. Whether the claim
-            // is about our previous run, which a higher incarnation would override, has to be found out. If it is not,
-            // and the others do notice, they declare us dead, and we refute that. But they send that claim to our
-            // former address, so we have to ask for it.
+            // Either another member uses our name, or the pool has not yet noticed that we moved. A vote determines
+            // whether the claim is about our previous run. If it is, we override the claim with a higher incarnation.
+            // Otherwise the pool may eventually declare the old address dead, and we must refute that. The pool sends
+            // the dead claim to the old address, so we fetch it with an early push/pull.
             let rival = profile.address;
             let previous_run = us.is_same_agent(claim).then_some(claim.incarnation);
             self.ask_again_soon();
@@ -239,7 +247,7 @@ impl Gossip {
         }
     }
 
-    /// Returns whether a member says that it suspects us or takes us for dead.
+    /// Returns whether the member at `source` claims in `messages` that the local member is suspect or dead.
     pub(super) fn is_accused_by(&self, source: SocketAddr, messages: &[Message]) -> bool {
         messages.iter().any(|message| match message {
             Message::Suspect { name, from, .. } | Message::Dead { name, from, .. } => {
@@ -249,46 +257,47 @@ impl Gossip {
         })
     }
 
-    /// Tells a member that accuses us how we are: if we have refuted that before, it has not heard of it.
+    /// Sends the local member's current state to an accuser, which may have missed an earlier refutation.
     pub(super) fn answer_accuser(&mut self, source: SocketAddr) {
         if self.phase == Phase::Active {
-            // A new refutation is among the broadcasts.
+            // A new refutation is already queued as a broadcast, and is piggybacked on this packet.
             let is_queued = self.broadcasts.members.is_about(&self.name);
             let claim = self.claim_message(&self.members[&self.name], &self.name).filter(|_| !is_queued);
             self.send(source, claim.as_slice());
         }
     }
 
-    /// Exchanges states with another member soon, to learn whether our name and ID are free by then.
+    /// Schedules an early push/pull, to learn whether the local member's name and ID have become free.
     pub(super) fn ask_again_soon(&mut self) {
-        let soon = self.now + self.options.probe_interval * ASK_AGAIN_AFTER_PROBES;
+        let soon = self.now + self.options.probe_interval * RECHECK_AFTER_PROBES;
         if self.timers.get(&Due::PushPull).is_some_and(|at| at > soon) {
             self.timers.set(Due::PushPull, soon);
         }
     }
 
-    /// Refutes a claim: broadcasts that we are alive, in an incarnation above all that others know (SWIM, section 4.2).
+    /// Refutes a claim by broadcasting that the local member is alive. The broadcast has a higher incarnation than any
+    /// that other members know (SWIM, section 4.2).
     fn refute(&mut self, claim: &Claim, accused: bool) {
         let us = &self.members[&self.name];
         let incarnation = us.incarnation.max(claim.incarnation).next();
         let tags = us.tags.clone();
         self.set_own_state(incarnation, State::Alive, tags);
         if accused {
-            // They got no answer from us, so we may be slow (Lifeguard).
+            // Another member got no reply from this one, so this member may be slow (Lifeguard).
             self.health.worsen(1);
             self.pool_events.push_back(Event::Refuted { incarnation });
         }
     }
 
-    /// Reports that two addresses claim one name, unless that was reported recently.
+    /// Reports that two addresses claim the same name, unless that was reported recently.
     pub(super) fn conflict(&mut self, name: &Name, known: SocketAddr, claimed: SocketAddr) {
-        if self.is_news(name, claimed) {
+        if self.should_report_conflict(name, claimed) {
             self.pool_events.push_back(Event::Conflict { name: name.clone(), known, claimed });
         }
     }
 
-    /// Returns whether a conflict about this name and address is to be reported, and remembers that it was.
-    pub(super) fn is_news(&mut self, name: &Name, claimed: SocketAddr) -> bool {
+    /// Returns whether a conflict for this name and address should be reported. If so, marks the conflict as reported.
+    pub(super) fn should_report_conflict(&mut self, name: &Name, claimed: SocketAddr) -> bool {
         let reported = self.conflicts.get(name);
         let is_new =
             reported.is_none_or(|(address, at)| *address != claimed || self.now.since(*at) >= CONFLICT_REPORT_INTERVAL);
@@ -306,7 +315,7 @@ impl Gossip {
             return;
         }
         if *name == self.name {
-            return self.handle_intent_of_us(intent);
+            return self.handle_intent_about_self(intent);
         }
         let Some(member) = self.members.get_mut(name) else {
             return self.handle_intent_of_unknown(name, intent);
@@ -317,7 +326,8 @@ impl Gossip {
             self.rebroadcast(&Message::Intent { name: name.clone(), intent });
             self.report_change(name, Some(before), false);
             if is_removed {
-                // Members that do not know the intent yet may still send us claims about the removed member.
+                // Remember the intent. Other members may not have seen it yet, and may still send claims about the
+                // removed member.
                 if self.early_intents.len() < MAX_REMEMBERED {
                     self.early_intents.insert(name.clone(), (intent, self.now));
                 }
@@ -326,20 +336,21 @@ impl Gossip {
         }
     }
 
-    /// Advances the clock of intents to that of an intent. Returns false if its time is too absurd to be followed.
+    /// Advances the intent clock to the time of `intent`. Returns `false` if that time is too far ahead to be accepted.
     pub(super) fn follows(&mut self, intent: &Intent) -> bool {
         self.clock.witness(intent.time);
         intent.time <= self.clock.latest()
     }
 
-    /// Returns whether an operator had this incarnation of a member removed, so that claims about its end are ignored.
+    /// Returns whether an operator has removed this incarnation of a member. If so, claims that the member failed or
+    /// left are ignored.
     pub(super) fn is_removed(&self, name: &Name, incarnation: Incarnation) -> bool {
         self.early_intents
             .get(name)
             .is_some_and(|(intent, _)| intent.kind == IntentKind::Forget && intent.incarnation >= incarnation)
     }
 
-    fn handle_intent_of_us(&mut self, intent: Intent) {
+    fn handle_intent_about_self(&mut self, intent: Intent) {
         let us = &self.members[&self.name];
         let holds = intent.incarnation >= us.incarnation && us.intent().is_none_or(|known| known < intent);
         if self.phase == Phase::Active && intent.kind.is_leave() && holds {
@@ -356,7 +367,7 @@ impl Gossip {
         }
     }
 
-    /// Removes members that are gone for long, and outdated intents and conflicts.
+    /// Removes the members that failed or left long ago. Also removes expired intents and conflicts.
     pub(super) fn reap(&mut self) {
         let now = self.now;
         let options = &self.options;

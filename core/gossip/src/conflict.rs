@@ -1,25 +1,29 @@
-//! Conflicts: which of two machines with one name keeps it, and which of two with one ID.
+//! Conflict resolution. When two machines use the same name or ID, this module decides which machine keeps it.
 //!
-//! To all other members, the first machine to use a name keeps it until it fails (`Member::conflicts_with`). What
-//! remains is what a member does that finds its own name at another address. It asks the others which address they know
-//! for the name. If most of them know the other one, the name is lost: this member falls silent, and its owner stops
-//! it.
+//! Other members apply a simple rule: the first machine to use a name keeps the name until that machine fails
+//! (`Member::conflicts_with`). This module handles the case in which a member finds its own name at another address.
+//! The machine at that address is called the *rival*. The member asks other members which address they have for the
+//! name. If a majority has the rival's address, the member has lost the name. It stops sending, and its driver shuts it
+//! down.
 //!
-//! That alone would stop a member that has moved while the others still know its former address. So the rival is
-//! pinged, too: the name can only be lost if somebody answers to it there, and that is not this member itself at
-//! another of its addresses. A rival that does not answer is soon declared dead by the others.
+//! A vote alone would wrongly stop a member that has moved, because the pool may still have its old address. The member
+//! therefore also pings the rival. The member loses the name only if the rival answers to that name. The member also
+//! keeps the name if the rival turns out to be the member itself, at another of its addresses. A rival that does not
+//! answer is soon declared dead by the other members.
 //!
-//! A member that joins and finds its own name at once may have nobody to ask. Then the one that joined gives way.
+//! A member that finds its own name while joining may have no other members to ask. In that case the joining member
+//! gives up the name.
 //!
-//! A rival with our own ID is a run of the same agent ([`ID_TAG`](super::ID_TAG)): most likely the previous one, which
-//! ended at another address just now, and nobody has noticed. If nobody answers there any more, we raise our
-//! incarnation, which all others believe at once. But if somebody does, two agents have a copy of the same data, and
-//! the rules above apply. A member that has been in the pool for long does not raise its incarnation either: of two
-//! copies that cannot reach each other, the one that came last is believed, and they do not override each other for
-//! ever.
+//! A rival with the same ID ([`ID_TAG`](super::ID_TAG)) is another run of the same agent. Most likely, the rival is the
+//! previous run: it has just stopped at another address, and the pool has not noticed yet. If that address does not
+//! answer, the member raises its incarnation, and all other members accept the new incarnation immediately. If the
+//! address does answer, two agents are running on copies of the same data, and the rules above apply.
 //!
-//! A member that finds its own ID under another name ([`ids`](crate::ids)) asks in the same way whether the others know
-//! that one. They do not take in both.
+//! Only a member that joined recently raises its incarnation in this way. If two copies cannot reach each other, the
+//! copy that joined last therefore wins. Without this rule, the copies would override each other forever.
+//!
+//! A member may also find its own ID under another name (see [`ids`](crate::ids)). It then holds the same kind of vote
+//! on that other name. Other members accept only one of the two names.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -31,37 +35,40 @@ use super::{Due, Gossip, Phase};
 use lictor_base::id::Incarnation;
 use lictor_base::time::Duration;
 
-/// The most members that are asked: enough for a result that does not depend on chance.
-const MAX_ASKED: usize = 31;
+/// The maximum number of members that are asked to vote. This is enough for a result that does not depend on chance.
+const MAX_VOTERS: usize = 31;
 
-/// The number of probe intervals after which the answers are counted.
+/// The duration of a vote, in probe intervals. The votes are counted at the end.
 const COUNT_AFTER_PROBES: u32 = 2;
 
-/// The time after we met the first other member for which somebody may still take our previous run for alive.
+/// How long the pool may still consider this agent's previous run alive. The period starts when the current run first
+/// contacts another member.
 const PREVIOUS_RUN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A vote among the others on whether our name and ID are ours.
+/// A vote among other members on whether the local member owns its name and ID.
 #[derive(Clone, Debug)]
 pub(super) struct Vote {
-    /// The rival's name: ours, or another one with our ID.
+    /// The rival's name. It is either the local member's name, or another name that uses the local member's ID.
     rival_name: Name,
     /// The rival's address.
     rival: SocketAddr,
-    /// If the rival is a run of the same agent: its latest known incarnation.
+    /// The rival's latest known incarnation. It is set only if the rival is another run of this agent.
     previous_run: Option<Incarnation>,
-    /// Whether we found the rival when we joined, and were alone before.
+    /// Whether the local member found the rival during a join, before it knew any other members.
     found_on_join: bool,
-    /// The number of the question and of the ping to the rival, once they are sent.
+    /// The sequence number that the vote's requests and the ping to the rival share. It is `None` until these messages
+    /// are sent.
     seq: Option<u64>,
-    /// The members that were asked, by address, with the address that each knows for the rival's name.
+    /// The votes. Each key is a voter's address, and each value is the address that the voter has for the rival's name.
     asked: BTreeMap<SocketAddr, Option<SocketAddr>>,
-    /// Whether the rival has answered to that name.
+    /// Whether the rival has answered a ping that was addressed to `rival_name`.
     rival_answers: bool,
 }
 
 impl Gossip {
-    /// Begins a vote, because our name or ID is claimed at another address, perhaps by a run of the same agent in this
-    /// incarnation. The others are asked as soon as all messages that arrived with the claim are handled.
+    /// Schedules a vote because the local member's name or ID is claimed at another address. `previous_run` is the
+    /// rival's incarnation if the rival is a run of the same agent. The vote starts after the remaining messages of the
+    /// current packet have been handled.
     pub(super) fn request_vote(&mut self, rival_name: &Name, rival: SocketAddr, previous_run: Option<Incarnation>) {
         match &mut self.vote {
             Some(vote) if vote.rival == rival => vote.previous_run = vote.previous_run.max(previous_run),
@@ -81,27 +88,29 @@ impl Gossip {
         }
     }
 
-    /// Returns whether this member has joined lately and may be a copy of another one, or is out of the pool. Until that
-    /// is settled, its owner must not act for the node.
+    /// Returns whether this member's identity is in doubt. That is the case if the member is out of the pool, or if it
+    /// has joined recently and may be a copy of another member. While this is true, the driver must not act on behalf
+    /// of the node.
     #[must_use]
     pub fn is_contested(&self) -> bool {
         self.phase == Phase::Gone || self.vote.is_some() && self.is_new()
     }
 
-    /// Returns whether others may still take a previous run of this agent for alive.
+    /// Returns whether other members may still consider a previous run of this agent alive.
     fn is_new(&self) -> bool {
         self.first_contact.is_none_or(|met| self.now.since(met) < PREVIOUS_RUN_TIMEOUT)
     }
 
-    /// Returns whether a claim about us in this incarnation must not be refuted now: it may be about another run of
-    /// this agent, and we do not know yet whether that goes on.
+    /// Returns whether the local member must wait for the vote before it refutes a claim about itself. The claim may
+    /// concern another run of this agent, which may still be alive. If the refutation must wait, the vote records
+    /// `incarnation`.
     pub(super) fn defers_refutation(&mut self, incarnation: Incarnation) -> bool {
         let previous_run = self.vote.as_mut().and_then(|vote| vote.previous_run.as_mut());
         previous_run.map(|previous_run| *previous_run = incarnation.max(*previous_run)).is_some()
     }
 
-    /// Shortens the vote if no stream could be opened to the address of our previous run: only a datagram could still
-    /// find it, and its answer would arrive soon.
+    /// Shortens the vote after the driver failed to open a stream to the previous run. Only the datagram ping can still
+    /// reach that address, and any reply to the ping would arrive soon.
     pub(super) fn rival_unreachable(&mut self, address: SocketAddr) {
         let concerns = |vote: &Vote| vote.rival == address && vote.previous_run.is_some() && vote.seq.is_some();
         let soon = self.now + self.options.probe_timeout;
@@ -110,7 +119,7 @@ impl Gossip {
         }
     }
 
-    /// Begins the vote, or ends it.
+    /// Starts the scheduled vote, or ends the vote in progress.
     pub(super) fn advance_vote(&mut self) {
         match &self.vote {
             Some(Vote { seq: None, .. }) => self.begin_vote(),
@@ -121,7 +130,7 @@ impl Gossip {
 
     fn begin_vote(&mut self) {
         let seq = self.vote_seq();
-        let voters = self.pick(MAX_ASKED, |member| member.state.is_live());
+        let voters = self.pick(MAX_VOTERS, |member| member.state.is_live());
         let voters: Vec<SocketAddr> = voters.iter().map(|name| self.members[name].address).collect();
         let (from, reply_to) = (self.name.clone(), self.address());
         let Some(vote) = &mut self.vote else { return };
@@ -143,7 +152,7 @@ impl Gossip {
             return self.raise_incarnation(previous_run);
         }
         let votes_for_rival = vote.asked.values().filter(|known| **known == Some(vote.rival)).count();
-        // If half of them took in the one and half the other, the names decide.
+        // If the vote is tied, the rival wins if its name sorts first.
         let casting_vote = usize::from(vote.rival_name < self.name);
         let lost = match vote.asked.len() {
             0 => vote.found_on_join,
@@ -161,21 +170,22 @@ impl Gossip {
         }
     }
 
-    /// Overrides the previous run, which is over, so that the others learn our new address.
+    /// Raises the local incarnation above that of the previous run, which has stopped. Other members then learn the new
+    /// address.
     fn raise_incarnation(&mut self, previous_run: Incarnation) {
         let us = &self.members[&self.name];
         let (incarnation, tags) = (us.incarnation.max(previous_run).next(), us.tags.clone());
         self.set_own_state(incarnation, State::Alive, tags);
     }
 
-    /// Answers which address we know for a name.
+    /// Answers a `WhoIs` request with the address of the named member, if that member is live.
     pub(super) fn answer_who_is(&mut self, from: SocketAddr, seq: u64, name: &Name) {
         let member = self.members.get(name).filter(|member| member.state.is_live());
         let address = member.map(|member| member.address);
         self.send_uncounted(from, &[Message::Known { seq, address }]);
     }
 
-    /// Records which address another member knows for the rival's name.
+    /// Records the address that a voter has for the rival's name.
     pub(super) fn count_vote(&mut self, from: SocketAddr, seq: u64, address: Option<SocketAddr>) {
         let vote = self.vote.as_mut().filter(|vote| vote.seq == Some(seq));
         match vote.and_then(|vote| vote.asked.get_mut(&from)) {
@@ -184,14 +194,14 @@ impl Gossip {
         }
     }
 
-    /// Records an answer of the rival. Returns whether this was one.
+    /// Records the rival's reply to the vote's ping. Returns whether `seq` belongs to that ping.
     pub(super) fn rival_answers(&mut self, seq: u64) -> bool {
         let vote = self.vote.as_mut().filter(|vote| vote.seq == Some(seq));
         vote.map(|vote| vote.rival_answers = true).is_some()
     }
 
-    /// Ends the vote if a ping for us is the one that we sent to the rival: then the rival is this member itself, at
-    /// another of its addresses.
+    /// Ends the vote if this member receives the ping that it sent to the rival. In that case, the rival's address is
+    /// just another address of this member.
     pub(super) fn detect_own_ping(&mut self, seq: u64, from: &Name) {
         if *from == self.name
             && let Some(vote) = self.vote.take_if(|vote| vote.seq == Some(seq))

@@ -1,29 +1,29 @@
-//! Network coordinates, and the distance between two of them. How a member learns its own one is described in
-//! [`vivaldi`](crate::vivaldi).
+//! Network coordinates and the distances between them. [`vivaldi`](crate::vivaldi) describes how a member computes its
+//! coordinate.
 
 use serde::{Deserialize, Serialize};
 
 use lictor_base::time::Duration;
 
-/// The number of dimensions of the space.
+/// The number of dimensions of the coordinate space.
 pub const DIMENSIONS: usize = 8;
 
-/// The greatest error, that of a member that knows nothing of its position.
+/// The maximum error, which a member has when it knows nothing about its position.
 pub const ERROR_MAX: f64 = 1.5;
 
-/// The least height, in seconds.
+/// The minimum height, in seconds.
 pub const HEIGHT_MIN: f64 = 10e-6;
 
 /// A position in the network. All distances are in seconds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Coordinate {
-    /// The position in the space.
+    /// The position in the Euclidean coordinate space.
     pub vector: [f64; DIMENSIONS],
-    /// The relative error of its distances, from 0 to 1.5.
+    /// The estimated relative error of the distances that are computed from this coordinate. It ranges from 0 to 1.5.
     pub error: f64,
-    /// The correction that is added to distances from here.
+    /// A correction that is added to every distance from this coordinate.
     pub adjustment: f64,
-    /// The distance from the machine into the network.
+    /// The latency of the machine's access link, which is added to every distance.
     pub height: f64,
 }
 
@@ -49,12 +49,12 @@ impl Coordinate {
     pub(crate) fn adjusted_distance(&self, other: &Self) -> f64 {
         let raw = self.raw_distance(other);
         let adjusted = raw + self.adjustment + other.adjustment;
-        // Adjustments are averages, and may be too large for close members.
+        // Adjustments are averages, so they may make the distance between close members negative.
         if adjusted > 0.0 { adjusted } else { raw }
     }
 }
 
-/// Returns the expected round trip between two positions; [`Duration::MAX`] if it is out of range.
+/// Returns the estimated round-trip time between two coordinates, or [`Duration::MAX`] if it is too large to represent.
 #[must_use]
 pub fn distance(a: &Coordinate, b: &Coordinate) -> Duration {
     let seconds = a.adjusted_distance(b);

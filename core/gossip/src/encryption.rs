@@ -1,38 +1,37 @@
-//! Encrypted packets: AES-GCM around all messages of a datagram or a stream.
+//! Packet encryption: AES-GCM protects all messages in a datagram or a stream.
 //!
-//! A member with a [`Keyring`] encrypts every packet that it sends with the primary key, and accepts packets that were
-//! encrypted with any of its keys. The packet's header and the name of the pool are authenticated with the messages, so
-//! a packet of one pool is worthless in another one that has the same keys. A packet that is not encrypted, was
-//! tampered with, or comes from somebody without a key is dropped and counted by its reason
-//! ([`Counters`](super::Counters)).
+//! A member with a [`Keyring`] encrypts every outgoing packet with the primary key, and accepts packets that were
+//! encrypted with any of its keys. The packet header and the pool's name are authenticated along with the messages, so
+//! a packet cannot be replayed in another pool that has the same keys. Packets that are unencrypted, modified, or
+//! encrypted with an unknown key are dropped and counted by reason ([`Counters`](super::Counters)).
 //!
-//! Encryption does not prevent that a recorded packet is sent again. That does no harm, since gossip must cope with
-//! packets that arrive late or twice anyway: old claims are outdated, user events are delivered once, and a change of the
-//! keyring is made once ([`key_query`](crate::key_query)).
+//! Encryption does not prevent replays within a pool. Replays are harmless, because gossip must already tolerate late
+//! and duplicate packets. Old claims are ignored, user events are delivered once, and a keyring change is applied once
+//! ([`key_query`](crate::key_query)).
 //!
-//! # Switching encryption on
+//! # Enabling encryption
 //!
-//! A live pool gets its first key agent by agent, in three rounds of restarts:
+//! A running pool enables encryption in three rolling restarts:
 //!
-//! 1. with [`verify_incoming`](Encryption::verify_incoming) and [`verify_outgoing`](Encryption::verify_outgoing) off,
-//!    all agents learn the key, and still speak in plain text;
-//! 2. with `verify_outgoing` on, they encrypt, and still accept plain text;
-//! 3. with both on, they accept nothing else.
+//! 1. With [`verify_incoming`](Encryption::verify_incoming) and [`verify_outgoing`](Encryption::verify_outgoing) off,
+//!    all agents load the key but still send plaintext.
+//! 2. With `verify_outgoing` on, agents encrypt their packets but still accept plaintext.
+//! 3. With both on, agents accept only encrypted packets.
 //!
 //! # Nonces do not repeat
 //!
-//! Whoever sees two packets that were encrypted with the same key and nonce learns about their content, and can forge
-//! others. The senders of a pool share a key and nothing that could count its uses. So each packet gets a nonce of 96
-//! random bits, from a generator that serves no other purpose. That is as good as true randomness if two conditions
-//! hold:
+//! An attacker who sees two packets with the same key and nonce learns about their contents and can forge other
+//! packets. The members of a pool share a key, but have no shared counter. Each packet therefore gets a random 96-bit
+//! nonce, from a generator that is used for nothing else. The generator is as good as true randomness under two
+//! conditions:
 //!
-//! - **No two generators are equal.** Each is seeded with 256 bits from the operating system, which the owner passes
-//!   in ([`Gossip::encrypt`]). A seed of 64 bits would not do: among the starts of agents over the years, two
-//!   would have the same one with a chance that is no longer negligible, and then *all* their nonces repeat. The
-//!   machine stores nothing of the generator, so a restart cannot resume an old stream either.
-//! - **There are not too many packets for one key.** Among n random nonces, two are equal with a probability of about
-//!   n² / 2⁹⁷. A pool of 1,000 members sends 7,000 packets a second, or 2³⁸ in a year: the chance is one in two
-//!   million. Each key starts anew, so it stays there if the key is rotated once a year.
+//! - **No two generators have the same seed.** Each generator is seeded with 256 bits from the operating system, which
+//!   the driver passes to [`Gossip::encrypt`]. A 64-bit seed would not be enough: over years of agent starts, the
+//!   chance of a duplicate seed is not negligible, and a duplicate would repeat *all* nonces. The generator's state is
+//!   never stored, so a restart cannot resume an old sequence either.
+//! - **One key does not encrypt too many packets.** The probability of a collision among n random nonces is about n² /
+//!   2⁹⁷. A pool of 1,000 members sends 7,000 packets per second, or 2³⁸ per year, which gives a chance of one in two
+//!   million. The count starts over with each key, so a yearly key rotation keeps the risk at that level.
 
 use bytes::Bytes;
 
@@ -43,59 +42,60 @@ use super::message::Message;
 use super::packet::{self, Form, Malformed, Packer};
 use lictor_base::rng::Rng;
 
-/// The encryption of a member's packets.
+/// A member's packet encryption settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Encryption {
-    /// The keys.
+    /// The keys for encrypting and decrypting packets.
     pub keyring: Keyring,
-    /// Whether packets are dropped that are not encrypted.
+    /// Whether unencrypted incoming packets are dropped.
     pub verify_incoming: bool,
-    /// Whether packets are encrypted. Those with keys in them always are.
+    /// Whether outgoing packets are encrypted. Packets that contain keys are always encrypted.
     pub verify_outgoing: bool,
 }
 
-/// An opened packet.
+/// A decoded packet.
 #[derive(Debug)]
 pub(super) struct Opened {
     pub(super) messages: Vec<Message>,
-    /// Whether the sender has one of our keys.
+    /// Whether the packet was encrypted, which proves that the sender has one of the keyring's keys.
     pub(super) is_encrypted: bool,
 }
 
-/// Makes packets, and opens them, for one pool.
+/// The codec for one pool's packets. It encodes, decodes, encrypts and decrypts them.
 #[derive(Debug)]
 pub(super) struct Sealer {
     pool: u32,
-    /// The authenticated data of encrypted packets: their header, and the pool's name.
+    /// The associated data of encrypted packets: the packet header and the pool's name.
     context: Vec<u8>,
     pub(super) encryption: Option<Encryption>,
     nonces: Rng,
 }
 
 impl Sealer {
-    /// Creates a sealer that does not encrypt yet.
+    /// Creates a sealer with encryption disabled.
     pub(super) fn new(pool: u32, name: &str) -> Self {
         let context = [&packet::header(pool, Form::Encrypted), name.as_bytes()].concat();
         Self { pool, context, encryption: None, nonces: Rng::seeded(0) }
     }
 
-    /// Returns the form of packets, which may contain a secret.
+    /// Returns the form of an outgoing packet: encrypted or plaintext. `is_secret` forces encryption if there is a
+    /// keyring.
     fn form(&self, is_secret: bool) -> Form {
         let encrypts = |encryption: &Encryption| encryption.verify_outgoing || is_secret;
         if self.encryption.as_ref().is_some_and(encrypts) { Form::Encrypted } else { Form::Plain }
     }
 
-    /// Returns how many bytes of a packet are not messages.
+    /// Returns the number of bytes that a packet needs in addition to its messages.
     pub(super) fn overhead(&self) -> usize {
         self.form(false).overhead()
     }
 
-    /// Begins a packet of at most `limit` bytes.
+    /// Starts a packet of at most `limit` bytes.
     pub(super) fn packer(&self, limit: usize, is_secret: bool) -> Packer {
         Packer::with_form(self.pool, limit, self.form(is_secret))
     }
 
-    /// Completes a packet.
+    /// Finishes a packet, encrypting it if required.
     pub(super) fn finish(&mut self, packer: Packer) -> Bytes {
         match &self.encryption {
             Some(encryption) if packer.form() == Form::Encrypted => {
@@ -106,7 +106,7 @@ impl Sealer {
         }
     }
 
-    /// Opens a packet.
+    /// Decodes a packet, decrypting it if required.
     pub(super) fn open(&self, bytes: &[u8]) -> Result<Opened, Malformed> {
         match (packet::form(self.pool, bytes)?, &self.encryption) {
             (Form::Plain, Some(encryption)) if encryption.verify_incoming => Err(Malformed::Unencrypted),
@@ -114,7 +114,7 @@ impl Sealer {
             (Form::Encrypted, None) => Err(Malformed::Encrypted),
             (Form::Encrypted, Some(encryption)) => {
                 let (nonce, text, tag) = split(bytes).ok_or(Malformed::Magic)?;
-                // The size is that of what has arrived, not of what is announced.
+                // This allocation is bounded by the received bytes, not by a length field.
                 let mut text = text.to_vec();
                 if !encryption.keyring.decrypt(nonce, &self.context, &mut text, tag) {
                     return Err(Malformed::Undecryptable);
@@ -125,7 +125,7 @@ impl Sealer {
     }
 }
 
-/// Splits an encrypted packet into nonce, encrypted messages and tag.
+/// Splits an encrypted packet into its nonce, ciphertext and tag.
 fn split(bytes: &[u8]) -> Option<([u8; NONCE_BYTES], &[u8], [u8; TAG_BYTES])> {
     let (nonce, rest) = bytes.get(packet::PREFIX_BYTES..)?.split_first_chunk()?;
     let (text, tag) = rest.split_last_chunk()?;
@@ -133,16 +133,16 @@ fn split(bytes: &[u8]) -> Option<([u8; NONCE_BYTES], &[u8], [u8; TAG_BYTES])> {
 }
 
 impl Gossip {
-    /// Encrypts packets from now on. Must be called before any member is joined. The nonces follow from `entropy`: 32
-    /// random bytes of the operating system, which no other run may have.
+    /// Enables packet encryption. Call this before joining a pool. `entropy` seeds the nonces. It must be 32 random
+    /// bytes from the operating system, and must never be reused in another run.
     pub fn encrypt(&mut self, encryption: Encryption, entropy: [u8; 32]) {
         self.sealer.encryption = Some(encryption);
         self.sealer.nonces = Rng::from_entropy(entropy);
-        // It has room to grow, so that the order of revisions is that of the changes.
+        // Clear the top bit so that the revision cannot wrap around, which keeps revisions ordered.
         self.keyring_state = KeyringState::starting_at(self.rng.u64() >> 1);
     }
 
-    /// Returns the encryption of packets; `None` if there is no key.
+    /// Returns the encryption settings, or `None` if there is no key.
     #[must_use]
     pub const fn encryption(&self) -> Option<&Encryption> {
         self.sealer.encryption.as_ref()
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn packet_is_opened_with_any_key_of_its_pool() {
+    fn packet_is_decrypted_with_any_key_of_its_pool() {
         let mut sender = sealer("lan:dc1", &[1, 2]);
         let sent = packet(&mut sender, 7);
         let messages = vec![Message::Nack { seq: 7 }];
@@ -196,7 +196,8 @@ mod tests {
 
     #[test]
     fn name_of_the_pool_is_authenticated() {
-        // Two pools whose names have the same checksum would take each other's packets otherwise.
+        // If the name were not authenticated, two pools whose names have the same checksum would accept each other's
+        // packets.
         let sent = packet(&mut Sealer { pool: 7, ..sealer("lan:dc1", &[1]) }, 1);
         let other = Sealer { pool: 7, ..sealer("lan:dc2", &[1]) };
         assert_eq!(opens(&other, &sent), Err(Malformed::Undecryptable));
@@ -227,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn packets_have_different_nonces_and_keep_their_limit() {
+    fn packets_have_unique_nonces_and_respect_the_size_limit() {
         let mut sender = sealer("lan:dc1", &[1]);
         let sent: std::collections::BTreeSet<Bytes> = (0..1000).map(|_| packet(&mut sender, 7)).collect();
         assert_eq!(sent.len(), 1000, "the same message twice gives the same packet twice");
@@ -238,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn encrypted_packet_is_that_of_version_2() {
+    fn encrypted_packet_matches_the_version_2_sample() {
         let mut sealer = sealer("lan:dc1", &[7]);
         let encoded = [("Nack".to_owned(), packet(&mut sealer, 300).to_vec())];
         let samples = include_str!("../samples/encrypted-2.txt");

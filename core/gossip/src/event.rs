@@ -1,4 +1,5 @@
-//! The outputs of the machine: events for the owner, and packets to send.
+//! The inputs and outputs of the gossip state machine: received packets, packets to send, events for the driver, and
+//! counters.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,105 +13,108 @@ use super::packet::Malformed;
 use super::user_event::TimedEvent;
 use lictor_base::id::Incarnation;
 
-/// A change in the pool, or a message to the owner.
+/// A change in the pool, or a notification for the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A member that was not live before is live.
+    /// A member has joined, or has returned after failing or leaving.
     Joined(Member),
     /// The tags of a member have changed.
     Updated(Member),
-    /// A member has failed: it is gone without having left.
+    /// A member has stopped responding without announcing that it would leave.
     Failed(Member),
     /// A member left, or was forced to leave after it failed.
     Left(Member),
-    /// A member that was gone is removed from the list of members.
+    /// A member that had failed or left was removed from the member list.
     Reaped(Member),
     /// A member did not answer a probe.
     Suspected {
         /// The suspected member.
         name: Name,
-        /// The member that suspects it.
+        /// The member that raised the suspicion.
         from: Name,
     },
-    /// Others suspected us or declared us dead, and we refuted it.
+    /// The local member has refuted a claim that it was suspect or dead.
     Refuted {
         /// The incarnation of the refutation.
         incarnation: Incarnation,
     },
-    /// Two addresses claim one name. The member that was known before keeps it.
+    /// Two addresses claim the same name. The member that was known first keeps the name.
     Conflict {
-        /// The name: ours, or that of another member.
+        /// The contested name, which may be the local member's.
         name: Name,
         /// The address that keeps the name.
         known: SocketAddr,
         /// The other address.
         claimed: SocketAddr,
     },
-    /// Two members claim one ID: one runs on a copy of the other's data. The member that was known before keeps it.
+    /// Two members claim the same ID, because one runs on a copy of the other's data. The member that was known first
+    /// keeps the ID.
     IdConflict {
         /// The member that keeps the ID.
         known: Name,
-        /// Its address.
+        /// The address of the member that keeps the ID.
         at: SocketAddr,
         /// The other member.
         claimed_by: Name,
         /// The other member's address.
         claimed: SocketAddr,
     },
-    /// A user event arrived, or was fired here. No event is delivered twice.
+    /// A user event was received, or was fired by the local member. No event is delivered twice.
     UserEvent(TimedEvent),
-    /// The pool was joined through the member at this address.
+    /// A join through the member at this address has succeeded.
     JoinSucceeded {
-        /// The address.
+        /// The address that was joined.
         address: SocketAddr,
     },
-    /// No member answered at this address.
+    /// A join through this address has failed.
     JoinFailed {
-        /// The address.
+        /// The address that could not be joined.
         address: SocketAddr,
-        /// The reason.
+        /// The reason for the failure.
         reason: JoinError,
     },
-    /// Most members mean another one by our name, and that one answers to it. From now on this member is silent. It
-    /// does not announce that it leaves, because others would take that for the other member's.
+    /// The local member has lost its name to another member. A majority of the voters associates the name with the
+    /// other member's address, and the other member answers pings. The local member stops sending. It does not announce
+    /// a leave, because the pool would apply the leave to the other member.
     NameLost {
         /// The address that keeps the name.
         holder: SocketAddr,
     },
-    /// Our ID belongs to another member, which answers. From now on this member is silent, as with a lost name.
+    /// The local member has lost its ID to another member, which answers pings. As with a lost name, the local member
+    /// stops sending.
     IdLost {
         /// The member that keeps the ID.
         holder: Name,
-        /// Its address.
+        /// The address of the member that keeps the ID.
         at: SocketAddr,
     },
-    /// A packet of another pool came from this address, for the first time.
+    /// A packet from another pool was received. This is reported once per address.
     ForeignPacket {
-        /// The address.
+        /// The sender's address.
         from: IpAddr,
     },
-    /// A packet from this address was refused for this reason, for the first time. Most likely its sender is an agent
-    /// with another gossip encryption key, or of another version.
+    /// A packet was rejected. This is reported once per address and reason. The sender is most likely an agent with a
+    /// different gossip encryption key or version.
     RefusedPacket {
-        /// The address.
+        /// The sender's address.
         from: IpAddr,
-        /// The reason.
+        /// The reason for the rejection.
         reason: Malformed,
     },
-    /// Our keyring has changed, on behalf of some member. The owner stores it, and reports that to
+    /// A keyring operation has changed the local keyring. The driver must persist the keyring and then call
     /// [`Gossip::handle_keyring_stored`](super::Gossip::handle_keyring_stored).
     KeyringChanged {
-        /// The revision of the keyring since then.
+        /// The keyring's new revision.
         revision: u64,
     },
-    /// An operation on the keyrings of all members is over.
+    /// A pool-wide keyring operation has finished, or a staged change is waiting for the driver's decision.
     KeysAnswered {
-        /// The number that [`Gossip::query_keys`](super::Gossip::query_keys) returned.
+        /// The ID that [`Gossip::query_keys`](super::Gossip::query_keys) returned.
         id: u64,
         /// The result.
         outcome: KeyOutcome,
     },
-    /// The member has left the pool: the owner may stop.
+    /// The local member has left the pool, so the driver may stop.
     LeaveDone,
 }
 
@@ -121,16 +125,16 @@ pub struct KeyOutcome {
     pub members: usize,
     /// The listed keys, each with the number of members that have it.
     pub keys: Vec<(Key, usize)>,
-    /// The members that have not confirmed the operation, each with the reason.
+    /// The members that have not confirmed the operation, each with its error message.
     pub errors: BTreeMap<Name, String>,
 }
 
 /// The reason why a join failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinError {
-    /// The owner could not open a stream to the address, for this reason.
+    /// The driver could not open a stream to the address, for the given reason.
     Unreachable(String),
-    /// No answer arrived in time.
+    /// No response arrived in time.
     Silent,
 }
 
@@ -148,14 +152,14 @@ impl fmt::Display for JoinError {
 /// A packet to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Transmit {
-    /// A packet for one datagram. It may get lost.
+    /// A packet to send as a single datagram, which may be lost.
     Datagram {
         /// The receiver.
         to: SocketAddr,
         /// The packet.
         bytes: Bytes,
     },
-    /// A packet for a connection, which the owner opens or reuses. No answer is expected on it.
+    /// A packet to send over a connection that the driver opens or reuses. No response is expected on that connection.
     Stream {
         /// The receiver.
         to: SocketAddr,
@@ -164,19 +168,19 @@ pub enum Transmit {
     },
 }
 
-/// A packet that has arrived, or could not be delivered.
+/// A received packet, or a report that a packet could not be delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Received {
-    /// The content of a datagram.
+    /// A packet that was received as a datagram.
     Datagram {
         /// The sender.
         from: SocketAddr,
         /// The packet.
         bytes: Bytes,
     },
-    /// A packet that came over a connection.
+    /// A packet that was received over a connection.
     Stream {
-        /// The sender. Its port has no meaning.
+        /// The sender's address. The port is ephemeral and has no meaning.
         from: SocketAddr,
         /// The packet.
         bytes: Bytes,
@@ -185,35 +189,35 @@ pub enum Received {
     Unreachable {
         /// The receiver.
         to: SocketAddr,
-        /// The reason in a few words for an operator ("connect: connection refused").
+        /// A short reason for operators, such as "connect: connection refused".
         reason: String,
     },
 }
 
-/// Counters since the start, for operators and tests.
+/// Counters accumulated since startup, for operators and tests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Packets dropped because they are damaged, or no packets of this protocol.
+    /// Packets dropped because they are damaged or are not gossip packets.
     pub malformed: u64,
-    /// Packets dropped for their protocol version.
+    /// Packets dropped because their protocol version is not supported.
     pub version: u64,
     /// Packets dropped because they belong to another pool.
     pub foreign: u64,
     /// Packets dropped because they are not encrypted.
     pub unencrypted: u64,
-    /// Packets dropped because they are encrypted, and there is no key.
+    /// Packets dropped because they are encrypted and this member has no key.
     pub encrypted: u64,
-    /// Packets dropped because no key fits: they were encrypted with another one, or tampered with.
+    /// Packets dropped because no key decrypts them. They were encrypted with an unknown key, or modified.
     pub undecryptable: u64,
-    /// Messages dropped as unexpected: pings for other members, answers that nobody asked for, messages on the wrong
-    /// transport.
+    /// Unexpected messages that were dropped, such as pings for other members, unsolicited replies, and messages on the
+    /// wrong transport.
     pub unexpected: u64,
-    /// User events dropped as too old, or too many of one Lamport time.
+    /// User events dropped because they were too old, or because too many had the same Lamport time.
     pub events_dropped: u64,
-    /// Members refused because the pool is full, or because too many of them came at once.
+    /// Members rejected because the pool is full, or because one packet added too many.
     pub members_refused: u64,
     /// Broadcasts and packets dropped because a queue was full.
     pub overflowed: u64,
-    /// Probes that nobody answered.
+    /// Probes that got no response.
     pub probes_failed: u64,
 }

@@ -1,8 +1,9 @@
-//! Who has which ID: an agent under two names, where one of them runs on a copy of the other's data.
+//! Tracks which member holds each agent ID. This detects an agent that runs on a copy of another agent's data but uses
+//! a different name.
 //!
-//! IDs are as unique as names, and the same rule holds ([`conflict`](crate::conflict)): the first member to use an ID
-//! keeps it until it fails, and others do not take in who claims it under another name. An agent that was renamed and is
-//! still at its address is no copy.
+//! Like names, IDs must be unique, and the same rule applies (see [`conflict`](crate::conflict)). The first member to
+//! use an ID keeps it until that member fails. A member that claims the ID under another name is rejected. An agent
+//! that was renamed but kept its address is not treated as a copy.
 
 use std::collections::BTreeMap;
 
@@ -10,19 +11,19 @@ use super::Gossip;
 use super::event::Event;
 use super::member::{Claim, ID_TAG, Member, Name, Tags};
 
-/// The member that last used each ID. It may be gone, or have another ID since.
+/// The member that last used each ID. That member may have failed, left or changed its ID in the meantime.
 #[derive(Clone, Debug, Default)]
 pub(super) struct IdHolders(BTreeMap<String, Name>);
 
 impl IdHolders {
-    /// Records the ID of a member, if it is alive.
+    /// Records a member's ID if the member is live.
     pub(super) fn note(&mut self, member: &Member) {
         if let Some(id) = id_of(&member.tags).filter(|_| member.state.is_live()) {
             self.0.insert(id.to_owned(), member.name.clone());
         }
     }
 
-    /// Forgets a member.
+    /// Removes a member's entry, unless another member has taken over its ID.
     pub(super) fn forget(&mut self, member: &Member) {
         if let Some(id) = id_of(&member.tags)
             && self.0.get(id) == Some(&member.name)
@@ -40,13 +41,15 @@ impl Gossip {
         (holder.state.is_live() && id_of(&holder.tags) == Some(id)).then_some(holder)
     }
 
-    /// Returns whether a claim gives a live member's ID to another name at another address. Then the claim is reported,
-    /// and if the ID is ours, the others are asked whose it is.
+    /// Returns whether a claim must be rejected because of a duplicate ID. An ID is a duplicate if a live member with a
+    /// different name and address already holds it. For a duplicate, this method reports the conflict. It also starts a
+    /// vote if the local member holds the ID.
     pub(super) fn refuses_id(&mut self, name: &Name, claim: &Claim) -> bool {
         if !claim.state.is_live() {
             return false;
         }
-        // A suspicion has no profile. In a newer incarnation it brings a member back, with the ID that it had.
+        // A suspect claim has no profile. If the claim has a higher incarnation, it revives a dead member, which keeps
+        // its previous ID.
         let is_brought_back = |member: &&Member| !member.state.is_live() && claim.incarnation > member.incarnation;
         let former = || self.members.get(name).filter(is_brought_back).map(Member::profile);
         let Some(profile) = claim.profile.clone().or_else(former) else { return false };
@@ -54,7 +57,7 @@ impl Gossip {
         let is_other = |holder: &&Member| holder.name != *name && holder.address != profile.address;
         let Some(holder) = self.member_with_id(id).filter(is_other) else { return false };
         let (known, at, claimed) = (holder.name.clone(), holder.address, profile.address);
-        if self.is_news(name, claimed) {
+        if self.should_report_conflict(name, claimed) {
             self.pool_events.push_back(Event::IdConflict {
                 known: known.clone(),
                 at,

@@ -1,41 +1,49 @@
-//! Changes of the keyring on all members at once, and the answers of each.
+//! Coordinates a keyring operation across all members, and collects their responses.
 //!
-//! The member that is asked for an operation sends it to every live member, itself included, and again to those that do
-//! not answer. All packets with keys in them are encrypted, and a request that was not is ignored.
+//! The member that starts the operation is the *initiator*. It sends the operation to every live member, including
+//! itself, and resends the operation to members that do not respond. All packets that contain keys are encrypted, and
+//! unencrypted requests are ignored.
 //!
-//! **Nobody is locked out.** A member that lacks the primary key of another one cannot read its packets, and would
-//! declare it dead. So at any time, and wherever an operation ends, each member must have the primary keys of all others.
-//! A key becomes the primary one, or is removed, in three steps, each of which begins once *all* members have agreed to the
-//! one before:
+//! **No member is locked out.** If member A lacks member B's primary key, A cannot read B's packets and would declare B
+//! dead. Every member must therefore have the primary keys of all other members at all times, even if an operation is
+//! interrupted. Making a key primary takes three steps, and so does removing a key. Each step begins only after *all*
+//! members have agreed to the previous step:
 //!
-//! 1. **Trial.** All tell whether the change is possible: a key that is to be used is installed, and one that is to be
-//!    removed is nobody's primary one.
-//! 2. **Claim.** The keyring of each member gets its next revision, if it is still the one that was tried. From now on, no
-//!    other change that was tried before can be made anywhere: it names a revision that has passed.
-//! 3. **Change.** All make it, under the claimed revision.
+//! 1. **Trial.** Each member reports whether the change is possible: a new primary key must be installed, and a key to
+//!    be removed must not be the member's primary key.
+//! 2. **Claim.** Each member increments its keyring's revision, provided that the revision has not changed since the
+//!    trial. After this, no other change with an earlier trial can be applied anywhere, because its revision is
+//!    outdated.
+//! 3. **Change.** Each member applies the change at the claimed revision.
 //!
-//! Of two changes that exclude each other, at most one comes to its third step. For one of them has claimed some member
-//! before the other has, and another member after it. The trial of either comes before all its claims, and a claim fails if
-//! the trial did not see the claim before it. So each change would have begun its claims before the other one: a
-//! contradiction. That needs neither locks nor clocks, holds if requests come late, twice or never, and if the asking
-//! member ends anywhere in between: its requests that are still under way name revisions that the next change passes.
+//! Of two conflicting changes, at most one reaches the third step. Suppose that both changes reach it, and that each
+//! change is the first to claim some member. The second claim on a member succeeds only if its trial came after the
+//! first claim. A change also finishes its trial before it claims any member. Each change would therefore have started
+//! its claims before the other change did, which is a contradiction.
 //!
-//! **Everybody counts.** Members that have failed have their keys, too, and come back with them. As long as one has neither
-//! confirmed a change nor left, the change is not made, and the answer names that member. The owner adds those that a
-//! previous run knew ([`KeyTerms::unmet`]), or a member that has just started could change its keys all alone.
+//! This guarantee needs no locks or clocks, and holds even if requests are late, duplicated or lost. It also holds if
+//! the initiator stops at any point. Some of its requests may still be in flight, but the next change makes their
+//! revisions outdated.
 //!
-//! **What not all have confirmed is taken back**: the former primary key is used again, and a removed key is installed again.
-//! Only an installed key stays where it is. It harms nobody, and the next attempt adds it to the others.
+//! **Every member counts.** A failed member still has its keys, and uses them when it returns. A change is therefore
+//! applied only if every member has confirmed it or has left the pool. The result names the members that have done
+//! neither. The driver also supplies the members that it knows from a previous run ([`KeyTerms::unmet`]). Without this
+//! list, a member that has just started might change only its own keys.
 //!
-//! **Of two commands, one is carried out.** A member that carries out a change refuses others' trials. Of two that begin at
-//! the same time, the one whose name comes first goes on. This is a courtesy: safety does not rest upon it.
+//! **A change is rolled back unless all members confirm it.** The previous primary key is restored, and a removed key
+//! is reinstalled. An install is not rolled back: an extra key is harmless, and the next attempt installs the key on
+//! the remaining members.
 //!
-//! **A change is made once.** Whoever has recorded a packet can send it again, and could so bring back a key that was
-//! removed because a stranger knows it. But the revision that it names has passed.
+//! **One of two concurrent commands succeeds.** A member that is running a change rejects the trials of other
+//! initiators. If two initiators start at the same time, the one whose name sorts first proceeds. This rule only helps
+//! progress, and safety does not depend on it.
 //!
-//! **A change lasts.** A member answers that it has changed its keyring only after its owner has stored that
-//! ([`Event::KeyringChanged`], [`Gossip::handle_keyring_stored`]). Otherwise it could come back from a crash without
-//! the key that all others use by then.
+//! **A change is applied once.** An attacker could replay a recorded packet to reinstall a key that was removed because
+//! it had leaked. The replay fails because the revision in the packet is outdated.
+//!
+//! **A change is durable.** A member confirms a change only after its driver has persisted the keyring
+//! ([`Event::KeyringChanged`], [`Gossip::handle_keyring_stored`]). Otherwise the member could restart after a crash
+//! without the key that all other members use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -50,60 +58,63 @@ use super::message::{KeyOperation, Message};
 use super::{Due, Gossip};
 use lictor_base::time::{Duration, Instant};
 
-/// The time for all members to answer. A change takes three such steps, and a fourth if it is taken back.
+/// How long to wait for all members to respond to one step. A change takes three steps, and a fourth if it is rolled
+/// back.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The time for the owner to decide on a change ([`Gossip::decide_keys`]).
+/// The timeout for the driver's decision on a staged change ([`Gossip::decide_keys`]).
 const DECISION_TIMEOUT: Duration = Duration::from_secs(120);
-/// The time after which silent members are asked again.
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(400);
-/// The most members that are asked at a time, lest their answers flood our socket.
-const ASKED_AT_ONCE: usize = 1024;
-/// Every so many attempts, a member is asked over a stream: some networks lose datagrams and nothing else.
+/// The interval at which a request is resent to members that have not responded.
+const RESEND_INTERVAL: Duration = Duration::from_millis(400);
+/// The maximum number of requests to send at a time. The limit keeps the responses from flooding the socket.
+const MAX_REQUESTS_PER_ROUND: usize = 1024;
+/// How often a key request is sent over a stream, because some networks drop only datagrams. One in this many attempts
+/// uses a stream.
 const STREAM_EVERY: u32 = 3;
-/// The most operations in progress.
+/// The maximum number of concurrent operations.
 const MAX_QUERIES: usize = 16;
 
 const FAILED: &str = "the member has failed and would still have its old keys if it rejoined: repeat the command \
     after it rejoins, or remove it with `lictor force-leave`";
-const UNMET: &str = "this agent has not heard from the member since startup: repeat the command in a moment, or force \
-    the member to leave";
+const UNMET: &str = "this agent has received no message from the member since startup: repeat the command in a moment, or force the \
+     member to leave";
 const JOINED: &str = "the member joined during the operation: repeat the command";
 
-/// How an operation on all keyrings is carried out.
+/// Options for an operation on the keyrings of all members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyTerms {
-    /// Members that the owner knows of, and their addresses. Those that this machine does not meet in time are named as not
-    /// having confirmed.
+    /// The names and addresses of the members that the driver knows from a previous run. If gossip does not discover
+    /// one of these members in time, that member is reported as unconfirmed.
     pub unmet: Vec<(Name, SocketAddr)>,
-    /// Whether the owner decides on the change, as it makes the same one in other pools. [`Event::KeysAnswered`] then comes
-    /// without an error when the change is claimed, and again when it is made. Both times it waits for
+    /// Whether the change is staged. The driver decides when a staged change proceeds, which lets the driver apply the
+    /// same change in other pools. A successful staged change emits [`Event::KeysAnswered`] twice, without errors: once
+    /// after the claim step, and once after the change is applied. Each time, the operation waits for
     /// [`Gossip::decide_keys`].
     pub is_staged: bool,
 }
 
-/// The owner's decision on a staged change.
+/// The driver's decision on a staged change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyDecision {
-    /// The change is made or, if it is made, stays.
+    /// Apply the change, or keep it if it has already been applied.
     Proceed,
-    /// The change is taken back. [`Event::KeysAnswered`] tells when it is.
+    /// Roll the change back. [`Event::KeysAnswered`] reports when the rollback has finished.
     TakeBack,
 }
 
 /// A step of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// All tell whether the operation is possible, or list their keys.
+    /// Each member reports whether the operation is possible, or lists its keys.
     Trial,
-    /// Each keyring gets its next revision.
+    /// Each member increments its keyring's revision.
     Claim,
-    /// The owner decides whether the change is made.
+    /// The driver decides whether to apply the change.
     Claimed,
-    /// All make the change.
+    /// Each member applies the change.
     Change,
-    /// The owner decides whether the change stays.
+    /// The driver decides whether to keep the change.
     Changed,
-    /// All take the change back.
+    /// Each member rolls the change back.
     TakeBack,
 }
 
@@ -114,33 +125,33 @@ pub(super) struct KeyQuery {
     operation: KeyOperation,
     is_staged: bool,
     step: Step,
-    /// The members that we have not met yet.
+    /// The members from `KeyTerms::unmet` that gossip has not discovered yet.
     unmet: Vec<(Name, SocketAddr)>,
-    /// The members that have not answered this step.
+    /// The members that have not responded to this step.
     awaited: BTreeMap<Name, Awaited>,
     /// The members that have agreed to this step, with the revisions of their keyrings.
     agreed: BTreeMap<Name, u64>,
-    /// The revisions under which the change is made.
+    /// The keyring revision that was claimed on each member. The change is applied at that revision.
     claimed: BTreeMap<Name, u64>,
-    /// The keys of the members when they were claimed. Members of older releases do not tell.
+    /// Each member's keys at the time of the claim. Members that run older releases do not report their keys.
     former: BTreeMap<Name, Vec<Key>>,
-    /// The members that have confirmed the change, once it is taken back.
+    /// The members that had confirmed the change before the rollback began.
     changed: BTreeSet<Name>,
     ends: Instant,
     outcome: KeyOutcome,
 }
 
-/// A member that has not answered.
+/// A member that has not responded yet.
 #[derive(Debug, Default)]
 struct Awaited {
-    /// The revision of its keyring, if that is to be changed.
+    /// The expected revision of the member's keyring, or `None` during the trial.
     revision: Option<u64>,
-    /// How often it was asked.
+    /// The number of requests sent to the member in this step.
     attempts: u32,
 }
 
 impl KeyQuery {
-    /// Returns what a member is asked for in this step; `None` if there is nothing to be done.
+    /// Returns the operation to request from member `to` in this step, or `None` if that member has nothing to do.
     fn request(&self, to: &Name, us: &Name) -> Option<KeyOperation> {
         match (self.step, &self.operation) {
             (Step::Claim, _) => Some(KeyOperation::List),
@@ -158,13 +169,13 @@ impl KeyQuery {
 }
 
 impl Gossip {
-    /// Begins an operation on the keyrings of all members. [`Event::KeysAnswered`] reports the result under the number
-    /// that is returned; `None` if too many are in progress.
+    /// Starts an operation on the keyrings of all members. Returns the operation's ID, or `None` if too many operations
+    /// are in progress. [`Event::KeysAnswered`] reports the result under that ID.
     pub fn query_keys(&mut self, now: Instant, operation: KeyOperation) -> Option<u64> {
         self.begin_keys(now, operation, &KeyTerms::default())
     }
 
-    /// Begins an operation on the keyrings of all members on these terms. Returns as [`query_keys`](Self::query_keys).
+    /// Starts an operation like [`query_keys`](Self::query_keys), with the options in `terms`.
     pub fn begin_keys(&mut self, now: Instant, operation: KeyOperation, terms: &KeyTerms) -> Option<u64> {
         self.now = now;
         if self.key_queries.len() >= MAX_QUERIES {
@@ -176,7 +187,7 @@ impl Gossip {
             Event::KeysAnswered { id, outcome: KeyOutcome { members, errors, ..KeyOutcome::default() } }
         };
         if self.sealer.encryption.is_none() {
-            // Who encrypts would not understand us, so there is nobody else to ask.
+            // This member has no keyring, so members that use encryption could not read its request. Fail immediately.
             let refusal = match operation {
                 KeyOperation::List => refuse(self.live, "Keyring is empty (encryption not enabled)"),
                 _ => refuse(self.live, "No keyring to modify (encryption not enabled)"),
@@ -208,7 +219,7 @@ impl Gossip {
         Some(id)
     }
 
-    /// Goes on with a staged change ([`KeyTerms::is_staged`]) as its owner has decided.
+    /// Continues a staged change ([`KeyTerms::is_staged`]) according to the driver's decision.
     pub fn decide_keys(&mut self, now: Instant, id: u64, decision: KeyDecision) {
         self.now = now;
         let waits = |query: &KeyQuery| query.id == id && matches!(query.step, Step::Claimed | Step::Changed);
@@ -219,29 +230,31 @@ impl Gossip {
             (Step::Claimed, KeyDecision::Proceed) => self.make_key_change(query),
             (Step::Changed, KeyDecision::TakeBack) => {
                 let changed = query.claimed.keys().cloned().collect();
-                self.take_key_change_back(query, changed);
+                self.roll_back_key_change(query, changed);
             }
             (_, KeyDecision::Proceed) => {}
             (_, KeyDecision::TakeBack) => self.report_keys(query),
         }
     }
 
-    /// Returns whether we carry out a change ourselves, so that the member at this address must wait with its own.
+    /// Returns whether the local member must reject a change from the initiator at `asker`. That is the case if the
+    /// local member is coordinating its own change, and its own change takes precedence.
     pub(super) fn is_busy_for(&self, asker: SocketAddr) -> bool {
         self.key_queries.values().filter(|query| query.operation != KeyOperation::List).any(|query| {
             let asker = self.members.values().find(|member| member.address == asker).map(|member| &member.name);
-            // It refuses our trial, unless it has agreed to that before it began its own.
+            // A member whose name sorts first rejects our trial, unless it agreed to our trial before starting its own.
             let goes_first = |asker: &Name| *asker < self.name && !query.agreed.contains_key(asker);
             !(query.step == Step::Trial && asker.is_some_and(goes_first))
         })
     }
 
-    /// Returns the number of members that have not left, ourselves included.
+    /// Returns the number of members that have not left, including the local member.
     fn count_members(&self) -> usize {
         1 + self.members.values().filter(|member| member.name != self.name && member.status() != Status::Left).count()
     }
 
-    /// Adds the members to a trial that it does not know: at first all of them, and later those that have come meanwhile.
+    /// Adds all members that the trial does not include yet. Later calls add the members that have joined since the
+    /// trial began.
     fn add_to_trial(&self, query: &mut KeyQuery) {
         query.unmet.retain(|(name, address)| {
             !self.members.contains_key(name) && !self.members.values().any(|member| member.address == *address)
@@ -271,7 +284,7 @@ impl Gossip {
         self.advance_key_query(seq);
     }
 
-    /// Asks the members that have not answered, or ends the step if its time is over.
+    /// Sends the request to the members that have not responded, or ends the step if it is complete or has timed out.
     pub(super) fn advance_key_query(&mut self, seq: u64) {
         let Some(mut query) = self.key_queries.remove(&seq) else { return };
         if query.step == Step::Trial {
@@ -280,17 +293,17 @@ impl Gossip {
         if query.ends <= self.now || (query.awaited.is_empty() && query.unmet.is_empty()) {
             return self.end_key_step(seq, query);
         }
-        self.timers.set(Due::KeyQuery(seq), query.ends.min(self.now + ASK_AGAIN_AFTER));
+        self.timers.set(Due::KeyQuery(seq), query.ends.min(self.now + RESEND_INTERVAL));
         let mut silent: Vec<(u32, Name)> =
             query.awaited.iter().map(|(name, awaited)| (awaited.attempts, name.clone())).collect();
         silent.retain(|(_, name)| *name != self.name);
         silent.sort();
         let mut asked: Vec<(SocketAddr, bool, Message)> = Vec::new();
-        for (_, name) in silent.into_iter().take(ASKED_AT_ONCE) {
+        for (_, name) in silent.into_iter().take(MAX_REQUESTS_PER_ROUND) {
             let Some(operation) = query.request(&name, &self.name) else { continue };
             let Some(Awaited { revision, attempts }) = query.awaited.get_mut(&name) else { continue };
             *attempts += 1;
-            // It may have been removed meanwhile.
+            // The member may have been removed in the meantime.
             if let Some(member) = self.members.get(&name) {
                 let (reply_to, revision) = (self.address(), *revision);
                 let message = Message::KeyRequest { seq, reply_to, operation, revision };
@@ -303,11 +316,12 @@ impl Gossip {
         }
     }
 
-    /// Ends a step. A change to which all agree goes on.
+    /// Ends a step, and starts the next one if all members have agreed. Otherwise reports the result or starts a
+    /// rollback.
     fn end_key_step(&mut self, seq: u64, mut query: KeyQuery) {
         self.timers.clear(&Due::KeyQuery(seq));
         let agreed = std::mem::take(&mut query.agreed);
-        self.name_unconfirmed(&mut query, &agreed);
+        self.record_unconfirmed(&mut query, &agreed);
         let (is_agreed, is_install) =
             (query.outcome.errors.is_empty(), matches!(query.operation, KeyOperation::Install(_)));
         match query.step {
@@ -316,29 +330,29 @@ impl Gossip {
                 query.claimed = agreed;
                 self.make_key_change(query);
             }
-            Step::Trial if is_agreed => self.ask_under(query, Step::Claim, agreed),
+            Step::Trial if is_agreed => self.begin_step_at_revisions(query, Step::Claim, agreed),
             Step::Claim if is_agreed => {
                 query.claimed = agreed;
                 if query.is_staged { self.await_decision(query, Step::Claimed) } else { self.make_key_change(query) }
             }
             Step::Change if !is_agreed && !is_install => {
-                self.take_key_change_back(query, agreed.into_keys().collect());
+                self.roll_back_key_change(query, agreed.into_keys().collect());
             }
             Step::Change if query.is_staged && !is_install => self.await_decision(query, Step::Changed),
             Step::Trial | Step::Claim | Step::Change | Step::TakeBack => self.report_keys(query),
-            // The owner has forgotten it.
+            // The driver made no decision in time, so drop the operation.
             Step::Claimed | Step::Changed => {}
         }
     }
 
-    /// Names the members that have not confirmed a step, and are still members.
-    fn name_unconfirmed(&self, query: &mut KeyQuery, agreed: &BTreeMap<Name, u64>) {
+    /// Records an error for each current member that has not confirmed the step.
+    fn record_unconfirmed(&self, query: &mut KeyQuery, agreed: &BTreeMap<Name, u64>) {
         let silence = format!("no answer within {ANSWER_TIMEOUT:?}");
         let is_gone = |name: &Name| self.members.get(name).is_none_or(|member| member.status() == Status::Left);
         let silent = std::mem::take(&mut query.awaited).into_keys().filter(|name| *name == self.name || !is_gone(name));
         if query.step == Step::TakeBack {
             let kept = silent.filter(|name| query.changed.contains(name));
-            return query.outcome.errors.extend(kept.map(|name| (name, not_taken_back(&silence))));
+            return query.outcome.errors.extend(kept.map(|name| (name, rollback_error(&silence))));
         }
         let errors = &mut query.outcome.errors;
         errors.extend(silent.map(|name| (name, silence.clone())));
@@ -351,8 +365,8 @@ impl Gossip {
         query.outcome.members = (self.count_members() + query.unmet.len()).max(errors.len());
     }
 
-    /// Asks these members for the next step, under the revisions of their keyrings.
-    fn ask_under(&mut self, mut query: KeyQuery, step: Step, revisions: BTreeMap<Name, u64>) {
+    /// Starts `step` for the members in `revisions`, which gives the expected keyring revision of each member.
+    fn begin_step_at_revisions(&mut self, mut query: KeyQuery, step: Step, revisions: BTreeMap<Name, u64>) {
         query.step = step;
         let awaited = |(name, revision)| (name, Awaited { revision: Some(revision), attempts: 0 });
         query.awaited = revisions.into_iter().map(awaited).collect();
@@ -362,21 +376,22 @@ impl Gossip {
 
     fn make_key_change(&mut self, query: KeyQuery) {
         let revisions = query.claimed.clone();
-        self.ask_under(query, Step::Change, revisions);
+        self.begin_step_at_revisions(query, Step::Change, revisions);
     }
 
-    /// Takes a change back that these members have confirmed. The others may have made it, too.
-    fn take_key_change_back(&mut self, mut query: KeyQuery, changed: BTreeSet<Name>) {
+    /// Rolls a change back. `changed` holds the members that confirmed the change. Other members may have applied the
+    /// change too.
+    fn roll_back_key_change(&mut self, mut query: KeyQuery, changed: BTreeSet<Name>) {
         query.changed = changed;
         query.step = Step::TakeBack;
         let to_be_asked = |name: &Name| query.request(name, &self.name).is_some();
-        // Whoever has made it has the next revision, and nobody else has.
+        // A member has the next revision if and only if it applied the change.
         let revisions = query.claimed.iter().filter(|(name, _)| to_be_asked(name));
         let revisions = revisions.map(|(name, revision)| (name.clone(), revision + 1)).collect();
-        self.ask_under(query, Step::TakeBack, revisions);
+        self.begin_step_at_revisions(query, Step::TakeBack, revisions);
     }
 
-    /// Reports that a change is claimed, or made, and waits for the owner's decision.
+    /// Reports that a change has been claimed or applied, and waits for the driver's decision.
     fn await_decision(&mut self, mut query: KeyQuery, step: Step) {
         let seq = self.exchange_seq();
         query.step = step;
@@ -390,10 +405,10 @@ impl Gossip {
         self.pool_events.push_back(Event::KeysAnswered { id: query.id, outcome: query.outcome });
     }
 
-    /// Records the answer of a member.
+    /// Records a member's response to a key request.
     pub(super) fn handle_key_reply(&mut self, seq: u64, from: Name, revision: u64, error: String, keys: Vec<Key>) {
         let Some(query) = self.key_queries.get_mut(&seq) else { return };
-        // Those that were asked twice may answer twice.
+        // A member may respond twice if the request was resent.
         if query.awaited.remove(&from).is_none() {
             return;
         }
@@ -412,7 +427,7 @@ impl Gossip {
         } else if query.step != Step::TakeBack {
             query.outcome.errors.insert(from, error);
         } else if query.changed.contains(&from) {
-            query.outcome.errors.insert(from, not_taken_back(&error));
+            query.outcome.errors.insert(from, rollback_error(&error));
         }
         if query.awaited.is_empty() {
             self.advance_key_query(seq);
@@ -420,6 +435,6 @@ impl Gossip {
     }
 }
 
-fn not_taken_back(why: &str) -> String {
-    format!("the member applied the keyring change, and the rollback failed: {why}")
+fn rollback_error(why: &str) -> String {
+    format!("the member applied the keyring change and then failed to roll it back: {why}")
 }

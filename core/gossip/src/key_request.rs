@@ -1,5 +1,6 @@
-//! A member's side of changes of the keyring: it tells whether a change is possible, makes it, and confirms it once it is
-//! stored. [`key_query`](crate::key_query) has the other side, and the reasons.
+//! The receiving side of keyring operations. A member reports whether a change is possible, applies the change, and
+//! confirms it after the keyring has been persisted. [`key_query`](crate::key_query) implements the initiator's side
+//! and explains the protocol.
 
 use std::net::SocketAddr;
 
@@ -10,48 +11,51 @@ use super::message::{KeyOperation, Message};
 use super::packet::{self, MAX_ERROR_BYTES, MAX_STREAM_BYTES};
 use lictor_base::time::Instant;
 
-/// The most answers that wait for the owner. Whoever gets none asks again.
+/// The maximum number of replies to hold back while the driver persists the keyring. An initiator that gets no reply
+/// resends its request.
 const MAX_HELD: usize = 1024;
-/// The refusal of a change that names another revision.
+/// The error that a member returns if the revision in a request does not match its keyring's revision.
 const CHANGED: &str = "the member's keyring changed during the operation: repeat the command";
-/// The refusal of a member that has all others change their keyrings.
+/// The error that a member returns while it is coordinating another keyring change.
 pub(super) const BUSY: &str = "the member is running another keyring change: repeat the command";
 
-/// The address for an answer, and whether it goes over a stream; `None` for ourselves.
+/// The address to reply to, and whether to use a stream. `None` if the local member sent the request.
 pub(super) type ReplyTo = Option<(SocketAddr, bool)>;
 
-/// An answer that waits until a change of the keyring is stored.
+/// A reply that is held back until a keyring change has been persisted.
 #[derive(Debug)]
 struct HeldReply {
     revision: u64,
     to: ReplyTo,
     seq: u64,
-    /// Whether the keys are told, too.
+    /// Whether the reply includes the keys.
     lists: bool,
 }
 
-/// What is remembered of the changes of our own keyring.
+/// The revision and persistence state of the local keyring.
 #[derive(Debug, Default)]
 pub(super) struct KeyringState {
-    /// Increased by one with every request that names it. It begins at a random number, so that no request to a previous
-    /// run fits.
+    /// The keyring's revision. Each accepted claim or change increments it. The revision starts at a random number, so
+    /// that it does not match requests that were meant for a previous run.
     revision: u64,
-    /// The address and the number of the request that was obeyed last. If it comes again, it is only answered.
+    /// The last request that was applied, identified by its sender's address and its sequence number. A duplicate of
+    /// that request is answered but not applied again.
     obeyed: Option<(Option<SocketAddr>, u64)>,
-    /// The last revision that the owner has stored.
+    /// The last revision that the driver has persisted.
     stored: u64,
     held: Vec<HeldReply>,
 }
 
 impl KeyringState {
-    /// Returns the state of a keyring that was not changed yet.
+    /// Returns the initial state of a keyring at `revision`.
     pub(super) fn starting_at(revision: u64) -> Self {
         Self { revision, stored: revision, ..Self::default() }
     }
 }
 
 impl Gossip {
-    /// Answers a request about our own keyring, and obeys it if it names the keyring's revision.
+    /// Handles a request for the local keyring. The request is applied only if `revision` matches the keyring's
+    /// revision. Without a revision, the request is only a trial.
     pub(super) fn handle_key_request(
         &mut self,
         (to, seq): (ReplyTo, u64),
@@ -89,7 +93,7 @@ impl Gossip {
         }
     }
 
-    /// Gives the keyring its next revision. What has not changed need not be stored again.
+    /// Replaces the keyring and increments its revision. An unchanged keyring is not persisted again.
     fn replace_keyring(&mut self, changed: Keyring) {
         let (Some(encryption), state) = (&mut self.sealer.encryption, &mut self.keyring_state) else { return };
         let is_stored = state.stored == state.revision && encryption.keyring == changed;
@@ -102,8 +106,8 @@ impl Gossip {
         }
     }
 
-    /// Handles the owner's report that it has stored the keyring in this revision ([`Event::KeyringChanged`]), or that it
-    /// could not, for this reason.
+    /// Handles the driver's report that it has persisted the keyring at `revision` ([`Event::KeyringChanged`]). `error`
+    /// gives the reason if persisting failed.
     pub fn handle_keyring_stored(&mut self, now: Instant, revision: u64, error: Option<&str>) {
         self.now = now;
         let state = &mut self.keyring_state;
@@ -111,7 +115,7 @@ impl Gossip {
             state.stored = state.stored.max(revision);
         }
         let held = std::mem::take(&mut state.held).into_iter();
-        // Revisions are stored in their order.
+        // Revisions are persisted in order, so this report also covers earlier revisions.
         let (waiting, ready): (Vec<_>, Vec<_>) = held.partition(|held| held.revision > revision);
         state.held = waiting;
         for HeldReply { to, seq, lists, .. } in ready {
@@ -129,7 +133,7 @@ impl Gossip {
         self.send_secret(address, by_stream, &Message::KeyReply { seq, from, revision, error, keys });
     }
 
-    /// Sends a message that is encrypted even if others are not yet.
+    /// Sends an encrypted message, even if `verify_outgoing` is off.
     pub(super) fn send_secret(&mut self, to: SocketAddr, by_stream: bool, message: &Message) {
         let limit = if by_stream { MAX_STREAM_BYTES } else { self.options.datagram_bytes };
         let mut packer = self.sealer.packer(limit, true);
@@ -142,7 +146,7 @@ impl Gossip {
     }
 }
 
-/// Carries out an operation on a keyring. Fails, and leaves it as it is, if that is not possible.
+/// Applies an operation to a keyring, and returns whether the keyring changed. On failure, the keyring is unchanged.
 fn change(ring: &mut Keyring, operation: &KeyOperation) -> Result<bool, KeyError> {
     match operation {
         KeyOperation::List => Ok(false),
@@ -152,7 +156,8 @@ fn change(ring: &mut Keyring, operation: &KeyOperation) -> Result<bool, KeyError
     }
 }
 
-/// Returns whether a key is among those that a member has told; if it has told none, it may be.
+/// Returns whether a member may have `key`. `keys` holds the keys that the member reported, or `None` if they are
+/// unknown.
 pub(super) fn may_have(keys: Option<&Vec<Key>>, key: &Key) -> bool {
     keys.is_none_or(|keys| keys.contains(key))
 }

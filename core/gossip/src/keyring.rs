@@ -1,8 +1,9 @@
-//! Encryption keys, and the ring of those that a member accepts.
+//! Encryption keys, and the keyring of keys that a member accepts.
 //!
-//! A key has 16, 24 or 32 bytes, for AES-128, AES-192 or AES-256. The first key of a [`Keyring`] is the primary one:
-//! it encrypts what the member sends. What it receives may be encrypted with any of them. So a key is rotated without
-//! losing anybody: every member installs the new one, then every member uses it, then every member removes the old one.
+//! A key has 16, 24 or 32 bytes, for AES-128, AES-192 or AES-256. The first key of a [`Keyring`] is the primary key,
+//! which encrypts outgoing packets. Incoming packets may be encrypted with any key in the ring. This allows rotation
+//! without downtime: every member installs the new key, then every member makes it primary, and then every member
+//! removes the old key.
 
 use std::fmt;
 
@@ -15,25 +16,25 @@ use aes_gcm::{Aes128Gcm, Aes256Gcm, AesGcm, KeyInit, Nonce, Tag};
 pub const NONCE_BYTES: usize = 12;
 /// The size of an authentication tag in bytes.
 pub const TAG_BYTES: usize = 16;
-/// The most keys in a ring: each of them may have to be tried for a packet, and all must fit into a datagram.
+/// The maximum number of keys in a ring. Decrypting a packet may try every key, and all keys must fit in one datagram.
 pub const MAX_KEYS: usize = 16;
 
-/// The reason why a key or a change of a keyring is refused.
+/// The error returned for an invalid key or keyring change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    /// The key has a size that AES does not have.
+    /// The key is not 16, 24 or 32 bytes long.
     #[error("key size must be 16, 24 or 32 bytes")]
     Size,
-    /// The key is to be used, and was not installed.
+    /// The key to make primary is not installed.
     #[error("Requested key is not in the keyring")]
     NotInstalled,
-    /// The key is to be removed, and encrypts what this member sends.
+    /// The key to remove is the primary key.
     #[error("Removing the primary key is not allowed")]
     Primary,
-    /// The ring is full.
+    /// The keyring is full.
     #[error("the keyring already has the maximum of {MAX_KEYS} keys: remove one first")]
     Full,
-    /// The ring would have no key.
+    /// The keyring would have no keys.
     #[error("a keyring needs at least one key")]
     Empty,
 }
@@ -53,7 +54,7 @@ enum Cipher {
     Aes256(Box<Aes256Gcm>),
 }
 
-/// Runs the same expression for whichever cipher it is.
+/// Evaluates an expression with the key's cipher, whichever variant it is.
 macro_rules! with_cipher {
     ($key:expr, $cipher:ident => $run:expr) => {
         match &$key.cipher {
@@ -65,10 +66,10 @@ macro_rules! with_cipher {
 }
 
 impl Key {
-    /// Makes a key of 16, 24 or 32 bytes.
+    /// Creates a key from 16, 24 or 32 bytes.
     ///
     /// # Errors
-    /// If there are more or fewer.
+    /// Fails if `bytes` has any other length.
     pub fn new(bytes: &[u8]) -> Result<Self, KeyError> {
         let cipher = match bytes.len() {
             16 => Aes128Gcm::new_from_slice(bytes).map(Box::new).map(Cipher::Aes128),
@@ -85,7 +86,7 @@ impl Key {
         &self.bytes
     }
 
-    /// Encrypts `text` in place, and returns the tag that authenticates it together with `context`.
+    /// Encrypts `text` in place, and returns the authentication tag. The tag covers both `text` and `context`.
     pub(crate) fn encrypt(&self, nonce: [u8; NONCE_BYTES], context: &[u8], text: &mut [u8]) -> [u8; TAG_BYTES] {
         let nonce = Nonce::from(nonce);
         let tag = with_cipher!(self, cipher => cipher.encrypt_in_place_detached(&nonce, context, text));
@@ -93,7 +94,7 @@ impl Key {
         tag.expect("a packet is smaller than the cipher's limit for one nonce").into()
     }
 
-    /// Decrypts `text` in place. Returns false, and leaves it as it is, if it was not encrypted with this key and
+    /// Decrypts `text` in place. Returns `false` and leaves `text` unchanged if it was not encrypted with this key and
     /// `context`.
     fn decrypt(&self, nonce: [u8; NONCE_BYTES], context: &[u8], text: &mut [u8], tag: [u8; TAG_BYTES]) -> bool {
         let (nonce, tag) = (Nonce::from(nonce), Tag::from(tag));
@@ -115,7 +116,7 @@ impl fmt::Debug for Key {
     }
 }
 
-/// The keys that a member accepts; the first one, the primary, encrypts what it sends.
+/// The keys that a member accepts. The first key is the primary key, which encrypts outgoing packets.
 ///
 /// Invariants: there are 1 to [`MAX_KEYS`] keys, and no two are equal.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,10 +125,10 @@ pub struct Keyring {
 }
 
 impl Keyring {
-    /// Makes a keyring of these keys, the first of which becomes the primary one. Repetitions are dropped.
+    /// Creates a keyring whose primary key is the first of `keys`. Duplicates are dropped.
     ///
     /// # Errors
-    /// If there are none or too many.
+    /// Fails if there are no keys, or more than `MAX_KEYS`.
     pub fn new(keys: impl IntoIterator<Item = Key>) -> Result<Self, KeyError> {
         let mut ring = Self { keys: Vec::new() };
         for key in keys {
@@ -136,13 +137,13 @@ impl Keyring {
         if ring.keys.is_empty() { Err(KeyError::Empty) } else { Ok(ring) }
     }
 
-    /// Returns all keys, the primary one first.
+    /// Returns all keys, starting with the primary key.
     #[must_use]
     pub fn keys(&self) -> &[Key] {
         &self.keys
     }
 
-    /// Returns the key that encrypts what the member sends.
+    /// Returns the primary key, which encrypts outgoing packets.
     #[must_use]
     pub fn primary(&self) -> &Key {
         &self.keys[0]
@@ -152,10 +153,10 @@ impl Keyring {
         self.keys.iter().position(|known| known == key)
     }
 
-    /// Adds a key. Returns whether it is new.
+    /// Adds a key. Returns `false` if it was already installed.
     ///
     /// # Errors
-    /// If the ring is full.
+    /// Fails if the keyring is full.
     pub fn install(&mut self, key: Key) -> Result<bool, KeyError> {
         if self.position(&key).is_some() {
             return Ok(false);
@@ -167,20 +168,20 @@ impl Keyring {
         Ok(true)
     }
 
-    /// Makes an installed key the primary one. Returns whether it was not.
+    /// Makes an installed key the primary key. Returns `false` if it was already primary.
     ///
     /// # Errors
-    /// If it is not installed.
+    /// Fails if the key is not installed.
     pub fn make_primary(&mut self, key: &Key) -> Result<bool, KeyError> {
         let at = self.position(key).ok_or(KeyError::NotInstalled)?;
         self.keys[..=at].rotate_right(1);
         Ok(at > 0)
     }
 
-    /// Removes a key. Returns whether it was there.
+    /// Removes a key. Returns `false` if it was not installed.
     ///
     /// # Errors
-    /// If it is the primary one.
+    /// Fails if the key is the primary key.
     pub fn remove(&mut self, key: &Key) -> Result<bool, KeyError> {
         match self.position(key) {
             Some(0) => Err(KeyError::Primary),
@@ -192,7 +193,7 @@ impl Keyring {
         }
     }
 
-    /// Decrypts `text` in place with whichever key fits. Returns whether one does.
+    /// Decrypts `text` in place, trying each key in turn. Returns whether any key succeeded.
     pub(crate) fn decrypt(
         &self,
         nonce: [u8; NONCE_BYTES],
@@ -213,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_have_the_sizes_of_aes() {
+    fn only_aes_key_sizes_are_accepted() {
         for size in 0..40 {
             assert_eq!(Key::new(&vec![7; size]).is_ok(), [16, 24, 32].contains(&size), "{size}");
         }
@@ -238,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_decrypted_with_its_key_nonce_and_context_only() {
+    fn decryption_requires_the_same_key_nonce_and_context() {
         for size in [16, 24, 32] {
             let ring = Keyring::new([key(1), Key::new(&vec![9; size]).unwrap()]).unwrap();
             let mut text = *b"who is there";

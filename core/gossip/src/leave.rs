@@ -1,8 +1,8 @@
-//! Leaving, forced leaving, and our own tags.
+//! Leaving the pool, forcing other members to leave, and updating the local member's tags.
 //!
-//! A member that leaves announces it twice. First it broadcasts the intent to leave, so that members that miss the rest
-//! take its silence for leaving and not for a failure. Then it broadcasts that it has left. Each step lasts until the
-//! broadcast was sent as often as any other, or until the leave timeout.
+//! A member leaves in two steps. First it broadcasts its intent to leave, and then it broadcasts that it has left. A
+//! member that receives only the intent still treats the later silence as a leave and not as a failure. Each step lasts
+//! until its broadcast has reached the retransmit limit, or until the leave timeout expires.
 
 use std::sync::Arc;
 
@@ -14,10 +14,10 @@ use lictor_base::id::Incarnation;
 use lictor_base::time::Instant;
 
 impl Gossip {
-    /// Changes our own tags, in a new incarnation.
+    /// Replaces the local member's tags, and announces them with a new incarnation.
     ///
     /// # Errors
-    /// If the tags are too long to be sent; then nothing changes.
+    /// Fails without any effect if the tags are too long to be sent.
     pub fn set_tags(&mut self, now: Instant, tags: Tags) -> Result<(), BadIdentity> {
         self.now = now;
         check_tags(&tags)?;
@@ -29,7 +29,7 @@ impl Gossip {
         Ok(())
     }
 
-    /// Begins to leave the pool. [`Event::LeaveDone`] reports the end.
+    /// Starts leaving the pool. [`Event::LeaveDone`] reports when the leave has finished.
     pub fn leave(&mut self, now: Instant) {
         self.now = now;
         if self.phase != Phase::Active {
@@ -43,8 +43,9 @@ impl Gossip {
         self.timers.set(Due::Leave, self.now + self.options.leave_timeout);
     }
 
-    /// Announces that a member will not come back: a failed one counts as left from now on, and with `forget` it is
-    /// removed at once. A live member refutes this. Returns whether the member is known.
+    /// Announces that another member will not return. A failed member then counts as having left. If `forget` is set,
+    /// the failed member is also removed immediately. A live member refutes the announcement. Returns `false` if the
+    /// member is unknown or is the local member.
     pub fn force_leave(&mut self, now: Instant, name: &str, forget: bool) -> bool {
         self.now = now;
         let name = &Name::from(name);
@@ -58,7 +59,7 @@ impl Gossip {
         true
     }
 
-    /// Stops for good without announcing it: from now on nothing is sent, and packets are ignored.
+    /// Stops permanently without announcing a leave. The member sends nothing more and ignores all packets.
     pub(super) fn stop_without_leaving(&mut self) {
         self.phase = Phase::Gone;
         self.timers = lictor_base::time::Deadlines::default();
@@ -66,7 +67,7 @@ impl Gossip {
         self.exchanges.clear();
     }
 
-    /// Takes the next step of leaving if the broadcast of the last one is done.
+    /// Takes the next step of leaving if the current step's broadcast has finished.
     pub(super) fn maybe_continue_leaving(&mut self) {
         match self.phase {
             Phase::Announcing if !self.broadcasts.intents.is_about(&self.name) => self.broadcast_left(),
@@ -75,7 +76,7 @@ impl Gossip {
         }
     }
 
-    /// Takes the next step of leaving, because the last one has timed out.
+    /// Takes the next step of leaving after the current step has timed out.
     pub(super) fn leave_timed_out(&mut self) {
         match self.phase {
             Phase::Announcing => self.broadcast_left(),
@@ -98,7 +99,7 @@ impl Gossip {
         self.pool_events.push_back(Event::LeaveDone);
     }
 
-    /// Sets our own state and broadcasts it.
+    /// Sets the local member's state and broadcasts it.
     pub(super) fn set_own_state(&mut self, incarnation: Incarnation, state: State, tags: Arc<Tags>) {
         let name: Name = self.name.clone();
         if let Some(us) = self.members.get_mut(&name) {
@@ -108,7 +109,7 @@ impl Gossip {
         }
     }
 
-    /// Broadcasts our own intent.
+    /// Broadcasts an intent of the local member.
     pub(super) fn broadcast_intent(&mut self, kind: IntentKind) {
         let (name, time) = (self.name.clone(), self.clock.advance());
         if let Some(us) = self.members.get_mut(&name) {

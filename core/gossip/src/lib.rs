@@ -55,10 +55,10 @@
 //!
 //! **Refutation.** A *claim* is a message about a member's state, such as alive, suspect or dead. A member refutes a
 //! claim about itself by increasing its incarnation number, which no other member may do. Incarnations order the
-//! claims, so members that receive the same claims reach the same state in any order of arrival. See [`member`] and
-//! [`claims`].
+//! claims. Members that receive the same claims therefore reach the same state, regardless of the order of arrival. See
+//! [`member`] and [`claims`].
 //!
-//! **Local health.** A member that misses several acks assumes that it may be slow itself, and extends its timeouts.
+//! **Local health.** A member that misses several acks assumes that it may itself be slow, and extends its timeouts.
 //! Otherwise, one slow host would declare all other members dead. See [`awareness`].
 //!
 //! **Dissemination.** Broadcasts are piggybacked on probes, and are also sent to a few random members several times per
@@ -98,16 +98,16 @@
 //!
 //! # What to persist
 //!
-//! Membership needs no disk. For at-most-once delivery of user events across restarts, store [`clock`](Gossip::clock)
-//! and [`event_clock`](Gossip::event_clock) before you act on an event, and pass them to [`restore`](Gossip::restore)
-//! after a restart. To rejoin the pool automatically, also store the addresses of some members.
+//! Membership needs no disk. To deliver user events at most once across restarts, store [`clock`](Gossip::clock) and
+//! [`event_clock`](Gossip::event_clock) before you act on an event. After a restart, pass both values to
+//! [`restore`](Gossip::restore). To rejoin the pool automatically, also store the addresses of some members.
 //!
 //! # Limits
 //!
-//! All state that other members can cause to grow is bounded: members, queues, relayed pings, early intents, conflicts
-//! and events. Packets are dropped and counted ([`Counters`]) if they are malformed, belong to another version or pool,
-//! or lack the required encryption. Extremely high incarnations and Lamport times may advance only in small steps, so a
-//! peer cannot exhaust these counters and make a claim irrefutable. See [`bounds`].
+//! Other members cannot make any state grow without bound. There are limits on members, queues, relayed pings, early
+//! intents, conflicts and events. Packets are dropped and counted ([`Counters`]) if they are malformed, belong to
+//! another version or pool, or lack the required encryption. Extremely high incarnations and Lamport times can advance
+//! only in small steps, so a peer cannot exhaust these counters and make a claim irrefutable. See [`bounds`].
 //!
 //! # Reading order
 //!
@@ -194,108 +194,114 @@ use lictor_base::id::{Incarnation, LamportTime};
 use lictor_base::rng::Rng;
 use lictor_base::time::{Deadlines, Duration, Instant};
 
-/// A timer of the machine.
+/// A timer of the gossip state machine.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Due {
     /// The next step of the current probe, or the next probe.
     Probe,
-    /// The end of an indirect ping for another member.
+    /// The timeout of an indirect ping that this member sent on behalf of another member.
     Relay(u64),
-    /// The end of a suspicion: the member is declared dead.
+    /// The next step of a suspicion. The last step declares the member dead.
     Suspicion(Name),
-    /// The next broadcasts.
+    /// The next round of broadcasts.
     Gossip,
-    /// The next exchange of full states.
+    /// The next push/pull exchange.
     PushPull,
-    /// The timeout of an exchange.
+    /// The timeout of a push/pull exchange.
     Exchange(u64),
     /// The next attempt to reach a failed member.
     Reconnect,
-    /// The next removal of members that are gone for long.
+    /// The next removal of members that failed or left long ago.
     Reap,
-    /// The timeout of a step of leaving.
+    /// The timeout of the current step of leaving the pool.
     Leave,
-    /// The beginning or end of a vote on our name.
+    /// The start or the end of a vote on who owns this member's name.
     Vote,
     /// The next attempt to reach the members that have not answered a key request.
     KeyQuery(u64),
 }
 
-/// The most sources of refused packets that are remembered.
+/// The maximum number of senders to remember after their packets were rejected.
 const MAX_REFUSED_SOURCES: usize = 256;
 
-/// Our progress in leaving the pool.
+/// The local member's progress in leaving the pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// We are a member.
+    /// The member is not leaving.
     Active,
-    /// We broadcast the intent to leave.
+    /// The member is broadcasting its intent to leave.
     Announcing,
-    /// We broadcast that we have left.
+    /// The member is broadcasting that it has left.
     Leaving,
-    /// We have left, and send nothing.
+    /// The member has left and sends nothing more.
     Gone,
 }
 
-/// One member's view of a pool, and its part in it.
+/// The gossip state machine of one member, including that member's view of the pool.
 ///
-/// Invariants (see [`Gossip::assert_invariants`]): the member itself is in `members`; `probe_list` holds all the
-/// others, each once; `live` counts the live members; there is a suspicion, with its deadline, for exactly those others
-/// that are suspected.
+/// Invariants (see [`Gossip::assert_invariants`]):
+///
+/// - `members` contains the local member.
+/// - `probe_list` contains every other member exactly once.
+/// - `live` is the number of live members.
+/// - Another member has a suspicion and a suspicion deadline if and only if that member is suspected.
 #[derive(Debug)]
 pub struct Gossip {
     options: Options,
     sealer: Sealer,
     rng: Rng,
     now: Instant,
-    /// Our own name.
+    /// The local member's name.
     name: Name,
     members: BTreeMap<Name, Member>,
     /// All other members, in the order in which they are probed.
     probe_list: Vec<Name>,
     /// The next position in the probe list.
     cursor: usize,
-    /// The number of live members, ourselves included.
+    /// The number of live members, including the local member.
     live: usize,
     suspicions: BTreeMap<Name, Suspicion>,
     health: Awareness,
     probe: Option<Probe>,
     relays: BTreeMap<u64, Relay>,
-    /// The last number of a probe, relayed ping or exchange.
+    /// The sequence number of the most recent probe, relayed ping or exchange.
     seq: u64,
     exchanges: BTreeMap<u64, Exchange>,
     broadcasts: Broadcasts,
     next_gossip: Instant,
-    /// Whether merged claims are not broadcast, because we were alone: whoever sent them knows them already.
+    /// Whether to skip rebroadcasting merged claims. The flag is set if the local member was alone before the current
+    /// exchange. The sender's pool then already knows the claims.
     suppress_rebroadcast: bool,
     /// The clock that orders intents.
     clock: LamportClock,
     events: EventBuffer,
-    /// Whether we are joining, and do not know yet which events are older than that.
+    /// Whether the local member is joining and does not yet know which events predate the join.
     awaits_events: bool,
-    /// Whether our clocks are those of the previous run, so that events since then are still for us.
+    /// Whether the clocks were restored from the previous run. If so, events that were fired since that run must still
+    /// be delivered.
     restored: bool,
-    /// Intents that arrived before the first claim about their members.
+    /// Intents that arrived before their member was known. A member becomes known when the first claim about it
+    /// arrives.
     early_intents: BTreeMap<Name, (Intent, Instant)>,
     /// Name conflicts that were reported recently.
     conflicts: BTreeMap<Name, (SocketAddr, Instant)>,
-    /// Whom each ID belongs to.
+    /// The member that holds each ID.
     ids: IdHolders,
-    /// The vote on whether our name is ours, current or about to begin.
+    /// The current or upcoming vote on whether the local member owns its name.
     vote: Option<Vote>,
-    /// Whether the state being merged answers our request to join, and we were alone.
+    /// Whether the local member is merging the response to a join, and knew no other members when that join started.
     joined_alone: bool,
-    /// The members that the current packet has brought.
+    /// The new members that the current packet has added.
     newcomers: Newcomers,
-    /// The time at which we first learned of another member in this run.
+    /// The time at which the local member first learned of another member in this run.
     first_contact: Option<Instant>,
-    /// The sources of packets that were refused, with the reasons.
+    /// The senders of rejected packets, each with the reason for the rejection.
     refused_sources: BTreeSet<(IpAddr, Malformed)>,
-    /// Operations on the keyrings of all members, by the number of their current step.
+    /// The pool-wide keyring operations in progress. The key is the sequence number of an operation's current step.
     key_queries: BTreeMap<u64, KeyQuery>,
     keyring_state: KeyringState,
     vivaldi: Vivaldi,
-    /// The coordinates that other members report.
+    /// The coordinates that other members have reported.
     coordinates: BTreeMap<Name, Coordinate>,
     phase: Phase,
     timers: Deadlines<Due>,
@@ -305,10 +311,11 @@ pub struct Gossip {
 }
 
 impl Gossip {
-    /// Creates a member that is alone until it joins others, or others join it.
+    /// Creates a member in a pool of one. The pool grows when this member joins other members, or when they join this
+    /// member.
     ///
     /// # Errors
-    /// If its name or its tags are too long to be sent.
+    /// Fails if the member's name or tags are too long to be sent.
     pub fn new(options: Options, me: Identity, mut rng: Rng, now: Instant) -> Result<Self, BadIdentity> {
         me.check()?;
         let name = Name::from(me.name.as_str());
@@ -316,7 +323,7 @@ impl Gossip {
         let us = Member::new(name.clone(), profile, Incarnation(1), State::Alive, now);
         let mut ids = IdHolders::default();
         ids.note(&us);
-        // Members that start at once should not all send at once.
+        // Stagger the timers, so that members that start together do not all send at the same time.
         let mut timers = Deadlines::default();
         let mut stagger = |interval: Duration| now + rng.duration(Duration::ZERO, interval);
         timers.set(Due::Probe, stagger(options.probe_interval));
@@ -325,7 +332,7 @@ impl Gossip {
         timers.set(Due::Reap, now + options.reap_interval);
         Ok(Self {
             sealer: Sealer::new(options.pool_tag(), &options.pool),
-            // An answer to our previous run should not be taken for one to this run.
+            // Start at a random number, so that a reply to the previous run is not mistaken for a reply to this one.
             seq: rng.below(1 << 32),
             rng,
             now,
@@ -367,21 +374,20 @@ impl Gossip {
         })
     }
 
-    /// Restores the clocks of the previous run ([`clock`](Self::clock), [`event_clock`](Self::event_clock)). Must be
-    /// called before any member is joined. Events that were fired up to then are not delivered again, and those fired
-    /// since are.
+    /// Restores the clocks of the previous run ([`clock`](Self::clock), [`event_clock`](Self::event_clock)). Call this
+    /// before joining a pool. Events up to `event_clock` are not delivered again, but later ones are delivered.
     pub fn restore(&mut self, clock: LamportTime, event_clock: LamportTime) {
         self.clock.restore(clock);
         self.events.restore(event_clock);
         self.restored = true;
     }
 
-    /// Advances the event clock, so that no event is fired here at `time` or before.
+    /// Advances the event clock, so that events fired by this member get a time after `time`.
     pub fn skip_event_times(&mut self, time: LamportTime) {
         self.events.witness(time);
     }
 
-    /// Handles whatever the network has brought.
+    /// Handles a datagram, a stream or a connection failure.
     pub fn handle_received(&mut self, now: Instant, received: &Received) {
         match received {
             Received::Datagram { from, bytes } => self.handle_datagram(now, *from, bytes),
@@ -404,13 +410,13 @@ impl Gossip {
         }
     }
 
-    /// Handles the content of a stream.
+    /// Handles a packet that was received over a stream.
     pub fn handle_stream(&mut self, now: Instant, from: SocketAddr, bytes: &[u8]) {
         self.now = now;
         let Some(messages) = self.open(from, bytes) else { return };
         self.newcomers = Newcomers::up_to(self.options.max_newcomers);
-        // One request gets one answer: with more, a small packet could ask for many full states. A second message may
-        // tell us that we are suspected.
+        // Handle at most two messages and one push/pull. Otherwise a small packet could request many full states. The
+        // second message may be a suspicion of this member.
         for message in messages.into_iter().take(2) {
             match message {
                 Message::PushPull(state) => return self.handle_push_pull(&state),
@@ -437,7 +443,7 @@ impl Gossip {
         match self.sealer.open(bytes) {
             Ok(Opened { mut messages, is_encrypted }) => {
                 if !is_encrypted {
-                    // While plain text is accepted, anybody could send these.
+                    // Drop key messages from unencrypted packets, because anyone could have sent them.
                     let received = messages.len();
                     messages.retain(|it| !matches!(it, Message::KeyRequest { .. } | Message::KeyReply { .. }));
                     self.counters.unexpected += (received - messages.len()) as u64;
@@ -451,7 +457,8 @@ impl Gossip {
         }
     }
 
-    /// Counts a packet that cannot be opened, and reports it if its sender may be an agent with other settings.
+    /// Counts a packet that cannot be decoded or decrypted. Also emits an event if the sender may be a misconfigured
+    /// agent.
     fn refuse_packet(&mut self, from: IpAddr, reason: Malformed) {
         let counters = &mut self.counters;
         let (counter, is_reported) = match reason {
@@ -508,7 +515,7 @@ impl Gossip {
         }
     }
 
-    /// Handles the passing of time: runs all timers that are due.
+    /// Runs all timers that are due at `now`.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.now = now;
         while let Some(due) = self.timers.pop_due(now) {
@@ -528,7 +535,7 @@ impl Gossip {
         }
     }
 
-    /// Returns when [`handle_timeout`](Self::handle_timeout) is due next; `None` if never.
+    /// Returns when [`handle_timeout`](Self::handle_timeout) must be called next, or `None` if no timer is set.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.timers.next()
@@ -544,7 +551,7 @@ impl Gossip {
         self.pool_events.pop_front()
     }
 
-    /// Returns our own name.
+    /// Returns the local member's name.
     #[must_use]
     pub const fn name(&self) -> &Name {
         &self.name
@@ -554,7 +561,7 @@ impl Gossip {
         self.members[&self.name].address
     }
 
-    /// Returns all known members by name, including ourselves and those that are gone.
+    /// Returns all known members in name order, including the local member and members that have failed or left.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.members.values()
     }
@@ -565,39 +572,40 @@ impl Gossip {
         self.members.get(&Name::from(name))
     }
 
-    /// Returns the number of live members, ourselves included.
+    /// Returns the number of live members, including the local member.
     #[must_use]
     pub const fn live(&self) -> usize {
         self.live
     }
 
-    /// Returns the local health score: 0 is healthy.
+    /// Returns the local health score, where 0 is healthy.
     #[must_use]
     pub const fn health(&self) -> u32 {
         self.health.score()
     }
 
-    /// Returns our own network coordinate.
+    /// Returns the local member's network coordinate.
     #[must_use]
     pub const fn coordinate(&self) -> &Coordinate {
         self.vivaldi.coordinate()
     }
 
-    /// Returns the network coordinate that a member last reported: our own, or that of a member that answered a probe.
+    /// Returns the latest network coordinate of a member. Coordinates are known only for the local member and for
+    /// members that have answered a probe.
     #[must_use]
     pub fn coordinate_of(&self, name: &str) -> Option<&Coordinate> {
         let name = &Name::from(name);
         if *name == self.name { Some(self.coordinate()) } else { self.coordinates.get(name) }
     }
 
-    /// Returns the latest Lamport time of an intent, to be stored for [`restore`](Self::restore).
+    /// Returns the latest Lamport time of an intent. Persist it for [`restore`](Self::restore).
     #[must_use]
     pub const fn clock(&self) -> LamportTime {
         self.clock.latest()
     }
 
-    /// Returns the latest Lamport time of a user event, to be stored for [`restore`](Self::restore) before the owner
-    /// acts on the event.
+    /// Returns the latest Lamport time of a user event. Persist it for [`restore`](Self::restore) before acting on the
+    /// event.
     #[must_use]
     pub const fn event_clock(&self) -> LamportTime {
         self.events.latest()
@@ -615,16 +623,17 @@ impl Gossip {
         self.suspicions.get(&Name::from(name))
     }
 
-    /// Returns the counters since the start.
+    /// Returns the counters accumulated since this member was created.
     #[must_use]
     pub const fn counters(&self) -> Counters {
         self.counters
     }
 
-    /// Checks what must hold between any two inputs. It examines every member, so it is for tests and simulations.
+    /// Checks the invariants that must hold between inputs. This examines every member, so it is meant for tests and
+    /// simulations.
     ///
     /// # Panics
-    /// If an invariant does not hold, which is a bug.
+    /// Panics if an invariant does not hold, which indicates a bug.
     pub fn assert_invariants(&self) {
         let others: Vec<&Name> = self.members.keys().filter(|name| **name != self.name).collect();
         let mut probe_list: Vec<&Name> = self.probe_list.iter().collect();

@@ -1,15 +1,17 @@
-//! Members, and how claims about them merge.
+//! Members, and the rules for merging claims about them.
 //!
-//! Claims arrive by many ways and in any order, some twice, some never. So that all who received the same claims
-//! believe the same, a belief consists of three independent parts, each of which only ever grows:
+//! Claims arrive over many paths and in any order, and may be duplicated or lost. Members that have received the same
+//! claims must still reach the same state. The record of a member therefore consists of three independent parts, and
+//! the value of each part can only increase:
 //!
-//! - the **state** with its incarnation: the higher incarnation wins, and within one, alive < suspect < dead < left
-//!   (SWIM, section 4.2). Only the member itself raises its incarnation, so it has the last word;
-//! - the **profile** (address and tags), of the highest incarnation received;
-//! - the **intent** with the latest Lamport time: to leave, or to stay after all. It distinguishes leaving from
-//!   failing. It holds for incarnations up to its own, so that a member that returns is not taken for one that leaves.
+//! - The **state** and its incarnation. The higher incarnation wins. Within an incarnation, the order is alive <
+//!   suspect < dead < left (SWIM, section 4.2). Only the member itself raises its incarnation, so it can override any
+//!   claim.
+//! - The **profile** (address and tags) of the highest incarnation received.
+//! - The **intent** with the latest Lamport time, which is either to leave or to stay. The intent distinguishes leaving
+//!   from failing. It applies only up to its own incarnation, so a member that returns is not considered to be leaving.
 //!
-//! The maximum of a set of claims does not depend on their order. That is the whole proof.
+//! Merging takes the maximum of each part, and the maximum of a set does not depend on the order of its elements.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -21,31 +23,31 @@ use std::sync::Arc;
 use lictor_base::id::{Incarnation, LamportTime};
 use lictor_base::time::{Duration, Instant};
 
-/// The most bytes in a member's name.
+/// The maximum length of a member's name, in bytes.
 pub const MAX_NAME_BYTES: usize = 128;
-/// The most bytes in a member's tags; each key and value counts two bytes more than its length.
+/// The maximum total size of a member's tags, in bytes. Each key and each value counts as its length plus two.
 pub const MAX_TAG_BYTES: usize = 512;
 
-/// The tag with an agent's ID, which stays the same across restarts, wherever the agent returns.
+/// The tag that holds an agent's ID, which stays the same across restarts and address changes.
 pub const ID_TAG: &str = "id";
 
-/// A member's name, unique in its pool. Cheap to clone. Names that differ only in case are equal, as in the catalog: two
-/// members of such names would be one node there.
+/// A member's name. A name is unique in its pool, and is cheap to clone. Comparisons ignore case, because the catalog
+/// would treat names that differ only in case as one node.
 #[derive(Clone)]
 pub struct Name {
     text: Arc<str>,
-    /// The name in lower case, if that is another text.
+    /// The lowercase name, if it differs from `text`.
     lower: Option<Arc<str>>,
 }
 
 impl Name {
-    /// Returns the name as the member spells it.
+    /// Returns the name in its original case.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
-    /// Returns the text by which names are compared.
+    /// Returns the lowercase name, which is used for comparisons.
     fn key(&self) -> &str {
         self.lower.as_ref().unwrap_or(&self.text)
     }
@@ -96,21 +98,21 @@ impl fmt::Debug for Name {
     }
 }
 
-/// The tags of a member: what it reports about itself.
+/// The key-value pairs that a member publishes about itself.
 pub type Tags = BTreeMap<String, String>;
 
-/// The identity under which an agent takes part in the pool.
+/// The identity with which an agent joins a pool.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The name, unique in the pool.
     pub name: String,
     /// The address for datagrams and streams.
     pub address: SocketAddr,
-    /// The tags: role, ports and the like.
+    /// The tags, such as the agent's role and ports.
     pub tags: Tags,
 }
 
-/// The reason why an identity was refused.
+/// The error returned for an invalid identity.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadIdentity {
     /// The name is empty or too long.
@@ -127,16 +129,16 @@ pub(super) fn check_tags(tags: &Tags) -> Result<(), BadIdentity> {
     if bytes > MAX_TAG_BYTES { Err(BadIdentity::Tags(bytes)) } else { Ok(()) }
 }
 
-/// Returns how much of [`MAX_TAG_BYTES`] these tags take.
+/// Returns the size of `tags`, as counted against [`MAX_TAG_BYTES`].
 pub(super) fn tag_bytes(tags: &Tags) -> usize {
     tags.iter().map(|(key, value)| key.len() + value.len() + 4).sum()
 }
 
 impl Identity {
-    /// Checks that others can add this member.
+    /// Checks that other members would accept this identity.
     ///
     /// # Errors
-    /// If the name or the tags are too long, or the name is empty.
+    /// Fails if the name is empty or too long, or if the tags are too long.
     pub fn check(&self) -> Result<(), BadIdentity> {
         if self.name.is_empty() || self.name.len() > MAX_NAME_BYTES {
             return Err(BadIdentity::Name(self.name.len()));
@@ -145,21 +147,21 @@ impl Identity {
     }
 }
 
-/// The state of a member in failure detection. Ordered: within one incarnation, the greater wins.
+/// The state of a member in failure detection. Within one incarnation, a later variant overrides an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
-    /// It answers probes.
+    /// The member answers probes.
     Alive,
-    /// It did not answer a probe, and may refute the suspicion.
+    /// The member did not answer a probe, and may still refute the suspicion.
     Suspect,
-    /// It did not refute the suspicion in time.
+    /// The member did not refute the suspicion in time.
     Dead,
-    /// It announced that it has left.
+    /// The member has announced that it has left.
     Left,
 }
 
 impl State {
-    /// Returns whether the member counts as live. Suspected members do until the suspicion ends.
+    /// Returns whether the member counts as live. A suspected member is live until it is declared dead.
     #[must_use]
     pub const fn is_live(self) -> bool {
         matches!(self, Self::Alive | Self::Suspect)
@@ -169,13 +171,13 @@ impl State {
 /// The status of a member, as reported to users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// It is live.
+    /// The member is live.
     Alive,
-    /// It is live, and has announced that it leaves.
+    /// The member is live, and has announced that it is leaving.
     Leaving,
-    /// It left, or was forced to leave.
+    /// The member has left, or was forced to leave.
     Left,
-    /// It is gone without having left.
+    /// The member has stopped responding without leaving.
     Failed,
 }
 
@@ -198,33 +200,35 @@ impl fmt::Display for Status {
     }
 }
 
-/// The kind of an intent, which the member itself or an operator announces.
+/// The kind of an intent. Either the member itself or an operator announces the intent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum IntentKind {
-    /// The member stays.
+    /// The member is staying in the pool.
     Stay,
-    /// The member leaves or, if it has failed, does not come back.
+    /// The member is leaving or, if it has failed, will not return.
     Leave,
-    /// As [`Leave`](Self::Leave), and the member is removed as soon as it is gone.
+    /// Like [`Leave`](Self::Leave), but the member is also removed from the member list as soon as it is no longer
+    /// live.
     Forget,
 }
 
 impl IntentKind {
-    /// Returns whether the member is to go.
+    /// Returns whether this is an intent to leave, with or without removal.
     #[must_use]
     pub const fn is_leave(self) -> bool {
         matches!(self, Self::Leave | Self::Forget)
     }
 }
 
-/// An announcement of what a member will do. Ordered: the greater wins.
+/// An announcement that a member will leave or stay. Intents are totally ordered, and a greater intent overrides a
+/// lesser one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Intent {
     /// The Lamport time of the announcement.
     pub time: LamportTime,
-    /// The kind.
+    /// Whether the member will stay, leave or be removed.
     pub kind: IntentKind,
-    /// The last incarnation that it applies to.
+    /// The member's incarnation. The intent does not apply to higher incarnations.
     pub incarnation: Incarnation,
 }
 
@@ -242,22 +246,22 @@ pub struct Profile {
 pub struct Claim {
     /// The member's incarnation.
     pub incarnation: Incarnation,
-    /// The state that it is claimed to be in.
+    /// The claimed state.
     pub state: State,
     /// The profile of this incarnation, if the sender knows it.
     pub profile: Option<Profile>,
 }
 
-/// The effect of a claim.
+/// The changes that merging a claim has made.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Merged {
-    /// Whether the state or its incarnation changed, so that others should learn of it.
+    /// Whether the state or its incarnation changed. If so, the claim should be rebroadcast.
     pub state: bool,
     /// Whether the address or the tags changed.
     pub profile: bool,
 }
 
-/// A member, as we believe it to be.
+/// A member of the pool, as seen by the local member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     /// The name.
@@ -266,13 +270,15 @@ pub struct Member {
     pub address: SocketAddr,
     /// The tags.
     pub tags: Arc<Tags>,
-    /// The incarnation that `state` is about.
+    /// The incarnation that `state` refers to.
     pub incarnation: Incarnation,
     /// The state in failure detection.
     pub state: State,
-    /// The time since which it has been live, or gone, as far as we observed it ourselves.
+    /// The time at which the local member first saw this member. The time is reset whenever this member changes between
+    /// live and not live.
     pub since: Instant,
-    /// The time for which it had been so when we first learned of it.
+    /// The age that the member had at the time `since`. For a live member, the age is how long it has been live. For
+    /// any other member, the age is how long ago it failed or left.
     pub aged: Duration,
     profile_incarnation: Incarnation,
     intent: Option<Intent>,
@@ -287,13 +293,14 @@ impl Member {
         Self { name, address, tags, incarnation, state, since, aged, profile_incarnation, intent: None }
     }
 
-    /// Returns for how long it has been live, or gone.
+    /// Returns the member's age. For a live member, this is how long it has been live. For any other member, this is
+    /// how long ago it failed or left.
     #[must_use]
     pub fn age(&self, now: Instant) -> Duration {
         self.aged.saturating_add(now.since(self.since))
     }
 
-    /// Sets our own state, incarnation and tags, which nobody else decides.
+    /// Sets the local member's state, incarnation and tags directly, without merging.
     pub(super) fn set_own_state(&mut self, incarnation: Incarnation, state: State, tags: Arc<Tags>) {
         (self.incarnation, self.profile_incarnation) = (incarnation, incarnation);
         (self.state, self.tags) = (state, tags);
@@ -314,7 +321,7 @@ impl Member {
         self.intent.is_some_and(|intent| intent.kind.is_leave() && intent.incarnation >= self.incarnation)
     }
 
-    /// Returns whether it is gone, and an operator wants it removed.
+    /// Returns whether the member has left and an operator has requested its removal.
     pub(super) fn is_to_be_removed(&self) -> bool {
         self.status() == Status::Left
             && self
@@ -328,15 +335,16 @@ impl Member {
         self.intent
     }
 
-    /// Returns its address and tags.
+    /// Returns the member's address and tags.
     #[must_use]
     pub fn profile(&self) -> Profile {
         Profile { address: self.address, tags: Arc::clone(&self.tags) }
     }
 
-    /// Returns whether a claim places this live member at another address: two machines use one name, or the member
-    /// moved before anybody noticed. The known address stays until the member fails. The exception is two runs of one
-    /// agent, of which the later one counts.
+    /// Returns whether a claim gives a different address for this live member. In that case, either two machines use
+    /// the same name, or the member has moved and the pool has not noticed yet. The known address is kept until the
+    /// member fails. There is no conflict between two runs of the same agent if their incarnations differ, because the
+    /// later run wins.
     #[must_use]
     pub fn conflicts_with(&self, claim: &Claim) -> bool {
         self.state.is_live()
@@ -353,7 +361,7 @@ impl Member {
         claim.profile.as_ref().is_some_and(|profile| have_same_id(&profile.tags, &self.tags))
     }
 
-    /// Merges a claim: takes over the parts that are newer.
+    /// Merges a claim by adopting the parts of it that are newer.
     pub fn merge(&mut self, claim: &Claim) -> Merged {
         let mut merged = Merged::default();
         if let Some(profile) = &claim.profile
@@ -385,7 +393,7 @@ impl Member {
     }
 }
 
-/// Returns whether members with these tags are runs of one agent.
+/// Returns whether two sets of tags have the same non-empty ID, and so belong to runs of the same agent.
 fn have_same_id(one: &Tags, other: &Tags) -> bool {
     one.get(ID_TAG).is_some_and(|id| !id.is_empty() && other.get(ID_TAG) == Some(id))
 }
@@ -415,7 +423,8 @@ mod tests {
         Intent(Intent),
     }
 
-    /// Returns a profile of an agent that has moved once: each run has its own incarnations and address.
+    /// Returns the profile of an agent that has moved once. Incarnations above 2 belong to the second run, which has a
+    /// different address.
     fn profile_of_run(tag: u8, incarnation: u64) -> Profile {
         let mut profile = profile(tag);
         Arc::make_mut(&mut profile.tags).insert(ID_TAG.to_owned(), "1".to_owned());

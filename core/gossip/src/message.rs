@@ -10,44 +10,44 @@ use crate::coordinate::Coordinate;
 use lictor_base::id::{Incarnation, LamportTime};
 use lictor_base::time::Duration;
 
-/// A message. Several share a datagram; a stream carries one.
+/// A gossip message. A datagram may carry several messages, and a stream normally carries one.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Message {
-    /// Asks a member whether it is alive. It answers with [`Message::Ack`] on the same transport. The ping names its
-    /// target, because another member may have taken over the address.
+    /// Asks a member whether it is alive. The member replies with [`Message::Ack`] on the same transport. The ping
+    /// names its target, because another member may have taken over the address.
     Ping {
-        /// The prober's number for this probe.
+        /// The prober's sequence number for this probe.
         seq: u64,
         /// The member that the ping is for.
         target: Name,
-        /// The member that sends it.
+        /// The member that sends the ping.
         from: Name,
-        /// The address for the answer to a ping over a stream: the address of a connection tells nothing.
+        /// The address to reply to if the ping is sent over a stream, because a connection's source port is ephemeral.
         reply_to: SocketAddr,
     },
     /// Answers a ping.
     Ack {
-        /// The number of the ping.
+        /// The sequence number of the ping.
         seq: u64,
         /// The network coordinate of the sender, if it reports one.
         coordinate: Option<Box<Coordinate>>,
     },
-    /// Asks the receiver to ping another member, which did not answer the sender.
+    /// Asks the receiver to ping a third member, which did not answer the sender's own ping.
     IndirectPing {
-        /// The prober's number for this probe.
+        /// The prober's sequence number for this probe.
         seq: u64,
         /// The member to ping.
         target: Name,
         /// The address of the target.
         address: SocketAddr,
     },
-    /// Tells the prober that the target did not answer the indirect ping either. It also shows that the prober's own
-    /// messages get through (Lifeguard, section IV-A).
+    /// Reports to the prober that the target did not answer the indirect ping either. The nack also proves that the
+    /// prober's own messages get through (Lifeguard, section IV-A).
     Nack {
-        /// The number of the indirect ping.
+        /// The sequence number of the indirect ping.
         seq: u64,
     },
-    /// Claims that a member is alive. Only the member itself makes this claim; others pass it on.
+    /// Claims that a member is alive. Only the member itself originates this claim, and other members forward it.
     Alive {
         /// The member.
         name: Name,
@@ -62,19 +62,19 @@ pub enum Message {
         name: Name,
         /// The incarnation that did not answer.
         incarnation: Incarnation,
-        /// The member that suspects it. Suspicions by different members confirm each other.
+        /// The member that raised this suspicion. Suspicions by different members confirm each other.
         from: Name,
     },
-    /// Claims that a member is dead: it did not refute the suspicion in time.
+    /// Claims that a member is dead because it did not refute a suspicion in time.
     Dead {
         /// The dead member.
         name: Name,
         /// The incarnation that is dead.
         incarnation: Incarnation,
-        /// The member that declares it dead.
+        /// The member that makes the claim.
         from: Name,
     },
-    /// Claims that a member has left. Only the member itself makes this claim; others pass it on.
+    /// Claims that a member has left. Only the member itself originates this claim, and other members forward it.
     Left {
         /// The member.
         name: Name,
@@ -90,44 +90,46 @@ pub enum Message {
     },
     /// Carries a user event.
     Event(TimedEvent),
-    /// Carries the full state of a member: a request, or the answer to one.
+    /// Carries the sender's full state, as a push/pull request or its reply.
     PushPull(Box<PushPull>),
-    /// Asks which address the receiver knows for a name. Sent by a member whose own name is claimed at another address.
+    /// Asks which address the receiver has for a name. A member sends this when its own name or ID is claimed at
+    /// another address.
     WhoIs {
-        /// The sender's number for this vote.
+        /// The sender's sequence number for this vote.
         seq: u64,
-        /// The name.
+        /// The name to look up.
         name: Name,
     },
     /// Answers [`Message::WhoIs`].
     Known {
-        /// The number of the question.
+        /// The sequence number of the request.
         seq: u64,
         /// The address of the live member with that name, if there is one.
         address: Option<SocketAddr>,
     },
-    /// Asks for an operation on the receiver's keyring, or whether it is possible. Ignored if it was not encrypted.
+    /// Asks the receiver to apply an operation to its keyring, or to report whether the operation is possible. The
+    /// message is ignored unless it is encrypted.
     KeyRequest {
-        /// The sender's number for this question.
+        /// The sender's sequence number for this request.
         seq: u64,
-        /// The address for the answer: that of a connection tells nothing.
+        /// The address to reply to, which is needed because a connection's source port is ephemeral.
         reply_to: SocketAddr,
         /// The operation.
         operation: KeyOperation,
-        /// The revision of the keyring that is to be changed; `None` if nothing is to be changed yet.
+        /// The revision of the keyring to change, or `None` for a trial that changes nothing.
         revision: Option<u64>,
     },
     /// Answers [`Message::KeyRequest`].
     KeyReply {
-        /// The number of the question.
+        /// The sequence number of the request.
         seq: u64,
-        /// The member that answers.
+        /// The member that replies.
         from: Name,
-        /// The revision of its keyring.
+        /// The revision of that member's keyring.
         revision: u64,
-        /// The reason why the operation is refused; empty if it is not.
+        /// The reason why the operation was rejected, or an empty string on success.
         error: String,
-        /// The keys of the member, the primary one first, if they were asked for.
+        /// The member's keys, starting with the primary key. Empty unless the request asked for them.
         keys: Vec<Key>,
     },
 }
@@ -139,14 +141,14 @@ pub enum KeyOperation {
     List,
     /// Adds a key.
     Install(Key),
-    /// Makes a key the primary one.
+    /// Makes a key the primary key.
     Use(Key),
     /// Removes a key.
     Remove(Key),
 }
 
 impl KeyOperation {
-    /// Returns the key that the operation is about.
+    /// Returns the operation's key, or `None` for `List`.
     #[must_use]
     pub const fn key(&self) -> Option<&Key> {
         match self {
@@ -155,7 +157,7 @@ impl KeyOperation {
         }
     }
 
-    /// Returns the number that stands for the operation in packets.
+    /// Returns the number that encodes the operation in packets.
     pub(super) const fn number(&self) -> u8 {
         match self {
             Self::List => 0,
@@ -165,7 +167,7 @@ impl KeyOperation {
         }
     }
 
-    /// Returns the operation for a number and a key, if there is such an operation.
+    /// Decodes an operation from its number and key. Returns `None` if the combination is invalid.
     pub(super) fn numbered(number: u8, key: Option<Key>) -> Option<Self> {
         Some(match (number, key) {
             (0, None) => Self::List,
@@ -188,40 +190,41 @@ impl KeyOperation {
     }
 }
 
-/// The full state of a member. Sent over streams only.
+/// A member's full view of the pool, which is sent only over streams.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PushPull {
-    /// The requester's number for this exchange.
+    /// The requester's sequence number for this exchange.
     pub seq: u64,
-    /// Whether this is the answer to a request.
+    /// Whether this is the reply to a request.
     pub is_reply: bool,
     /// The sender.
     pub from: Name,
-    /// The address for the answer.
+    /// The address to reply to.
     pub reply_to: SocketAddr,
-    /// The sender's clock of intents.
+    /// The sender's Lamport clock for intents.
     pub clock: LamportTime,
-    /// The sender's clock of user events.
+    /// The sender's Lamport clock for user events.
     pub event_clock: LamportTime,
-    /// All members that the sender knows, itself included.
+    /// All members that the sender knows, including itself.
     pub members: Vec<Record>,
     /// Recent user events.
     pub events: Vec<TimedEvent>,
 }
 
-/// A member in a full state.
+/// One member's entry in a push/pull message.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Record {
     /// The member's name.
     pub name: Name,
     /// The member's incarnation.
     pub incarnation: Incarnation,
-    /// The state that the sender believes it to be in.
+    /// The member's state, according to the sender.
     pub state: State,
     /// The member's address and tags.
     pub profile: Profile,
-    /// The time for which it has been live, or gone. A member that learns of a dead one through this removes it when
-    /// all others do.
+    /// The member's age. For a live member, this is how long it has been live. For any other member, this is how long
+    /// ago it failed or left. With the age, a receiver removes a dead member at the same time as the rest of the pool,
+    /// even if it learns of that member late.
     pub age: Duration,
     /// The latest intent.
     pub intent: Option<Intent>,

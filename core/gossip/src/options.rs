@@ -1,66 +1,76 @@
-//! Timing and limits, and how they grow with the pool.
+//! The timeouts and limits of a gossip pool, and the formulas that scale them with the number of members.
 
 use lictor_base::time::Duration;
 
 /// Gossip's timing and limits. The defaults are those of Serf's LAN profile.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The name of the pool, such as `lan:dc1`. Packets of another pool are dropped and counted.
+    /// The name of the pool, such as `lan:dc1`. Packets from other pools are dropped and counted.
     pub pool: String,
-    /// The most bytes in one datagram, encryption included.
+    /// The maximum size of a datagram in bytes, including the encryption overhead.
     pub datagram_bytes: usize,
-    /// The time between probes, while the member considers itself healthy.
+    /// The interval between probes while the local member considers itself healthy.
     pub probe_interval: Duration,
-    /// The time to wait for an answer before others are asked to ping. With more than half the interval, too little
-    /// time is left for those.
+    /// The time to wait for an ack before asking other members for indirect pings. A timeout above half the probe
+    /// interval leaves too little time for the indirect pings.
     pub probe_timeout: Duration,
     /// The number of members that are asked for an indirect ping.
     pub indirect_checks: usize,
-    /// Whether a member is also tried over a stream: some networks lose datagrams and nothing else.
+    /// Whether a failed ping is also retried over a stream. This helps on networks that drop only datagrams.
     pub stream_probe: bool,
-    /// The limit of the local health multiplier: intervals and timeouts grow up to this many times. With 1 a member
-    /// always considers itself healthy (plain SWIM).
+    /// The maximum local health multiplier, which scales the probe interval and timeout. A value of 1 means that a
+    /// member always considers itself healthy, as in plain SWIM.
     pub awareness_max: u32,
-    /// The least duration of a suspicion, in probe intervals times log10 of the pool's size.
+    /// The multiplier for the minimum suspicion timeout, which is `suspicion_mult * log10(members) * probe_interval`.
     pub suspicion_mult: u32,
-    /// The factor by which a suspicion lasts longer that nobody confirms. With 1 all last equally long (plain SWIM).
+    /// The ratio of the maximum suspicion timeout to the minimum. The maximum applies while a suspicion is unconfirmed.
+    /// A value of 1 gives all suspicions the same timeout, as in plain SWIM.
     pub suspicion_max_mult: u32,
-    /// Whether a suspected member is told before others (Lifeguard's buddy system).
+    /// Whether a ping to a suspected member also carries the suspicion, so that the member can refute it sooner
+    /// (Lifeguard's buddy system).
     pub buddy: bool,
-    /// The factor for the number of times that a broadcast is sent: this, times log10 of the pool's size, rounded up.
+    /// The multiplier for the number of transmissions. Each broadcast is sent
+    /// `retransmit_mult * ceil(log10(members + 1))` times.
     pub retransmit_mult: u32,
-    /// The time between packets that carry nothing but broadcasts.
+    /// The interval between gossip packets, which carry only broadcasts.
     pub gossip_interval: Duration,
-    /// The number of members that each of these packets is sent to.
+    /// The number of members that receive a gossip packet in each interval.
     pub gossip_nodes: usize,
-    /// The time for which dead members still receive broadcasts, so that those that are alive can refute their death.
+    /// How long broadcasts are still sent to a member after it was declared dead. If the member is still alive, it can
+    /// then refute the claim.
     pub gossip_to_dead: Duration,
-    /// The time between exchanges of full states, in a pool of up to 32 members.
+    /// The interval between push/pull exchanges of the full state, in a pool of up to 32 members.
     pub push_pull_interval: Duration,
-    /// The timeout of an exchange of full states.
+    /// The timeout of a push/pull exchange.
     pub push_pull_timeout: Duration,
-    /// The time between attempts to reach a failed member.
+    /// The interval between attempts to reconnect to a failed member.
     pub reconnect_interval: Duration,
-    /// The time after which failed members are removed, and no longer tried.
+    /// How long a failed member stays in the member list. After this time, the member is removed and reconnection
+    /// attempts stop.
     pub reconnect_timeout: Duration,
-    /// The time after which members that left are removed.
+    /// How long a member stays in the member list after it has left.
     pub tombstone_timeout: Duration,
-    /// The time between checks for members to remove.
+    /// The interval between checks for members that are due for removal.
     pub reap_interval: Duration,
-    /// The time for which an intent is kept whose member is not known yet.
+    /// How long a join or leave intent is buffered if its member is not known yet.
     pub intent_timeout: Duration,
-    /// The timeout of each of the two steps of leaving: to announce it, and to have left.
+    /// The timeout for each of the two steps of leaving: broadcasting the intent to leave, and broadcasting that the
+    /// member has left.
     pub leave_timeout: Duration,
-    /// The most broadcasts in one queue. Beyond it, those that were sent most often are dropped.
+    /// The maximum number of broadcasts in a queue. When a queue overflows, the broadcasts that have been sent most
+    /// often are dropped.
     pub queue_depth: usize,
-    /// The most bytes in the name and the payload of a user event.
+    /// The maximum combined size of a user event's name and payload, in bytes.
     pub user_event_bytes: usize,
-    /// The most members, at most [`MAX_RECORDS`](super::packet::MAX_RECORDS), because a full state has no room for
-    /// more. Beyond it, new members are refused and counted.
+    /// The maximum number of members. Further members are rejected and counted. Must not exceed
+    /// [`MAX_RECORDS`](super::packet::MAX_RECORDS), which is the capacity of a push/pull message.
     pub max_members: usize,
-    /// The most new members that one packet may bring, apart from its sender. Whoever names more of them is not believed
-    /// before one of them has answered: then its answer may bring as many as there are already. So no packet fills the
-    /// pool with members that do not exist. Without a limit by default, for pools that are made in memory.
+    /// The maximum number of new members that one packet may add. The packet's sender does not count. The limit
+    /// prevents a single packet from filling the pool with members that do not exist.
+    ///
+    /// If a packet lists more new members, the local member requests the full state from a live member. The reply to
+    /// such a request is allowed to double the size of the pool. The default sets no limit, which suits in-memory
+    /// pools.
     pub max_newcomers: usize,
 }
 
@@ -98,7 +108,8 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Returns the options of a pool whose members are far apart: those of Serf's WAN profile.
+    /// Returns the options for a pool with high latency between its members. The values are those of Serf's WAN
+    /// profile.
     #[must_use]
     pub fn wan() -> Self {
         Self {
@@ -115,24 +126,25 @@ impl Options {
         }
     }
 
-    /// Returns the tag that identifies our pool in every packet.
+    /// Returns the tag that identifies this pool in every packet.
     #[must_use]
     pub fn pool_tag(&self) -> u32 {
         crc32c::crc32c(self.pool.as_bytes())
     }
 
-    /// Returns the number of times that a broadcast is sent in a pool of `live` members: O(log n) sends by each member
-    /// reach all. As in Serf, the logarithm is rounded up before it is multiplied. In a small pool, the few sends that
-    /// this adds make it much rarer that an event has to wait for an exchange of full states.
+    /// Returns how many times a broadcast is sent in a pool of `live` members. O(log n) sends per member are enough to
+    /// reach all members.
+    ///
+    /// As in Serf, the logarithm is rounded up before the multiplication. In a small pool, the extra sends make it much
+    /// less likely that an event has to wait for a push/pull exchange.
     #[must_use]
     pub fn retransmit_limit(&self, live: usize) -> u32 {
-        // The small subtraction keeps a whole result from being rounded up.
+        // Subtract an epsilon so that floating-point error cannot round an integer result up.
         let nodes = (log10(live + 1) - 1e-9).ceil().max(1.0);
         self.retransmit_mult.saturating_mul(nodes as u32).max(1)
     }
 
-    /// Returns the least and the greatest duration of a suspicion in a pool of `live` members (Lifeguard, section
-    /// IV-B).
+    /// Returns the minimum and maximum suspicion timeout in a pool of `live` members (Lifeguard, section IV-B).
     #[must_use]
     pub fn suspicion_bounds(&self, live: usize) -> (Duration, Duration) {
         let nodes = log10(live.max(1)).max(1.0);
@@ -140,17 +152,17 @@ impl Options {
         (least, least * self.suspicion_max_mult.max(1))
     }
 
-    /// Returns the number of confirmations that bring a suspicion to its least duration; 0 if too few members could
-    /// confirm it.
+    /// Returns how many confirmations reduce a suspicion's timeout to the minimum. Returns 0 if the pool is too small
+    /// to provide that many confirmations.
     #[must_use]
     pub fn confirmations(&self, live: usize) -> u32 {
         let wanted = self.suspicion_mult.saturating_sub(2);
-        // Neither the suspected member nor we ourselves can confirm.
+        // Neither the suspected member nor the local member can confirm.
         if live.saturating_sub(2) < wanted as usize { 0 } else { wanted }
     }
 
-    /// Returns the time between exchanges of full states in a pool of `live` members. Beyond 32, every doubling adds an
-    /// interval, because there is more to send.
+    /// Returns the interval between push/pull exchanges in a pool of `live` members. Above 32 members, each doubling of
+    /// the pool adds one `push_pull_interval`, because the state is larger.
     #[must_use]
     pub fn push_pull_every(&self, live: usize) -> Duration {
         const THRESHOLD: usize = 32;
@@ -159,14 +171,16 @@ impl Options {
     }
 }
 
-/// Returns the natural logarithm of a number of at least 1. That of the standard library may differ between machines in
-/// the last digit, and so would simulations; this one uses only the four basic operations.
+/// Returns the natural logarithm of `x`, which must be at least 1.
+///
+/// `f64::ln` can differ between machines in the last digit, which would make simulations irreproducible. This
+/// implementation uses only basic arithmetic.
 pub(super) fn ln(x: f64) -> f64 {
     debug_assert!(x >= 1.0 && x.is_finite());
     let bits = x.to_bits();
     let exponent = ((bits >> 52) & 0x7ff) as i32 - 1023;
     let mantissa = f64::from_bits((bits & ((1 << 52) - 1)) | (1023 << 52));
-    // ln m = 2·artanh((m-1)/(m+1)). The series gains a digit with every term, because m is below 2.
+    // ln m = 2·artanh((m-1)/(m+1)). Since m < 2, each term of the series adds about one digit of precision.
     let z = (mantissa - 1.0) / (mantissa + 1.0);
     let (mut power, mut sum) = (z, 0.0);
     for odd in (1..41).step_by(2) {
@@ -207,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn impossible_confirmations_are_not_expected() {
+    fn small_pool_expects_no_confirmations() {
         let options = Options::default();
         assert_eq!([2, 3, 4, 5, 100].map(|n| options.confirmations(n)), [0, 0, 2, 2, 2]);
     }

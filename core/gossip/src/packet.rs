@@ -1,35 +1,39 @@
-//! The packet format: how messages are encoded, and how several of them share a datagram.
+//! The gossip wire format: how messages are encoded and packed into packets.
 //!
-//! A packet is a datagram or the content of a stream. It begins with
+//! A packet is a datagram or the contents of a stream. Every packet starts with this prefix:
 //!
 //! | bytes | meaning |
 //! |---|---|
 //! | 0–3 | the letters `LCTG` |
-//! | 4 | version of the protocol |
-//! | 5 | 0 for plain text, 1 if it is encrypted |
-//! | 6–9 | the pool's tag, little endian: the CRC-32C of its name |
+//! | 4 | the protocol version |
+//! | 5 | 0 for plaintext, 1 for encrypted |
+//! | 6–9 | the pool tag: the CRC-32C of the pool's name, little endian |
 //!
-//! A packet in plain text continues with
+//! A plaintext packet continues as follows:
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 10–13 | CRC-32C of all that follows, little endian |
+//! | 10–13 | the CRC-32C of the rest of the packet, little endian |
 //! | 14… | the messages |
 //!
-//! and an encrypted one ([`encryption`](crate::encryption)) with
+//! An encrypted packet (see [`encryption`](crate::encryption)) continues as follows:
 //!
 //! | bytes | meaning |
 //! |---|---|
 //! | 10–21 | the nonce |
-//! | 22… | the messages, encrypted by AES-GCM |
-//! | the last 16 | the tag that authenticates them together with bytes 0 to 9 and the pool's name |
+//! | 22… | the messages, encrypted with AES-GCM |
+//! | the last 16 | the authentication tag, which covers the messages, bytes 0 to 9 and the pool's name |
 //!
-//! Each message is a kind (one byte), its length (number) and that many bytes.
+//! Each message consists of its kind (one byte), the length of its body (a *number*), and the body.
 //!
-//! In messages, a *number* has seven bits a byte, the lowest first, and the eighth bit tells that more follow. A *text*
-//! is its length (number) and UTF-8. An *address* is 4 or 6, the bytes of the IP address in network order, and the port
-//! (two bytes, little endian). A *list* is the number of its items, and the items. *Tags* are a list of pairs of text.
-//! A *float* is eight bytes, little endian.
+//! Message fields have these types:
+//!
+//! - A *number* is a varint: seven bits per byte, lowest bits first, with the high bit set if more bytes follow.
+//! - A *text* is a length (number) followed by UTF-8 bytes.
+//! - An *address* is the byte 4 or 6, the IP address in network order, and the port (two bytes, little endian).
+//! - A *list* is an item count (number) followed by the items.
+//! - *Tags* are a list of pairs of texts.
+//! - A *float* is eight bytes, little endian.
 //!
 //! | kind | message | fields |
 //! |---|---|---|
@@ -49,11 +53,11 @@
 //! | 14 | KeyRequest | seq number, reply-to address, operation (0 list, 1 install, 2 use, 3 remove), the key's length and bytes (none for list), 0 or 1; if 1, a revision number |
 //! | 15 | KeyReply | seq number, from text, revision number, an error's text (empty if there is none), a list of keys, each its length and bytes |
 //!
-//! A record is name text, incarnation number, state (0 alive, 1 suspect, 2 dead, 3 left), address, tags, age in ms
-//! number, and 0, or 1 and an intent.
+//! A record consists of a name (text), an incarnation (number), a state (0 alive, 1 suspect, 2 dead, 3 left), an
+//! address, tags, an age in milliseconds (number), and a flag (0 or 1). If the flag is 1, an intent follows.
 //!
-//! Anything else is [`Malformed`], and the whole packet is dropped. Lengths are checked before memory is reserved, so
-//! that decoding takes no more memory than a small multiple of the packet.
+//! Any other input is [`Malformed`], and the whole packet is dropped. Lengths are checked before allocating, so
+//! decoding uses at most a small multiple of the packet's size in memory.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -70,31 +74,31 @@ use crate::coordinate::{Coordinate, DIMENSIONS};
 use lictor_base::id::{Incarnation, LamportTime};
 use lictor_base::time::Duration;
 
-/// The length of what packets in plain text and encrypted ones begin with.
+/// The length of the prefix that plaintext and encrypted packets have in common.
 pub const PREFIX_BYTES: usize = 10;
-/// The length of the header of a packet in plain text.
+/// The length of a plaintext packet's header.
 pub const HEADER_BYTES: usize = PREFIX_BYTES + 4;
-/// The most bytes in a stream.
+/// The maximum size of a packet that is sent over a stream.
 pub const MAX_STREAM_BYTES: usize = 32 << 20;
 
 const MAGIC: [u8; 4] = *b"LCTG";
-/// The version of the messages and their encoding, which `samples/packets-2.txt` holds to what was released.
+/// The version of the wire format. A test compares the encoding with the released samples in `samples/packets-2.txt`.
 pub const VERSION: u8 = 2;
-/// The most messages in a packet: more than a datagram has room for.
+/// The maximum number of messages in a packet. A datagram is too small to reach this limit.
 const MAX_MESSAGES: usize = 1024;
-/// The most members in a full state. No pool should be configured to have more.
+/// The maximum number of members in a push/pull message. A pool should not be configured to allow more.
 pub const MAX_RECORDS: usize = 65_536;
-/// The most user events in a full state: as many as are remembered.
+/// The maximum number of user events in a push/pull message, which equals the capacity of the event buffer.
 const MAX_EVENTS: usize = WINDOW * PER_TIME;
-/// The most tags of a member: each takes at least four of the bytes allowed.
+/// The maximum number of tags per member. Each tag counts for at least four bytes of `MAX_TAG_BYTES`.
 const MAX_TAGS: usize = MAX_TAG_BYTES / 4;
-/// The most bytes in the error of a key request.
+/// The maximum length of the error message in a `KeyReply`, in bytes.
 pub(super) const MAX_ERROR_BYTES: usize = 200;
 
-/// The form of a packet.
+/// Whether a packet is plaintext or encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
-    /// Plain text with a checksum.
+    /// Plaintext with a checksum.
     Plain,
     /// Encrypted and authenticated.
     Encrypted,
@@ -109,7 +113,7 @@ impl Form {
         }
     }
 
-    /// Returns how many bytes of a packet are not messages.
+    /// Returns the number of bytes that a packet needs in addition to its messages.
     #[must_use]
     pub const fn overhead(self) -> usize {
         match self {
@@ -119,31 +123,31 @@ impl Form {
     }
 }
 
-/// The reason why bytes are not a valid packet.
+/// The reason why a packet could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Malformed {
-    /// They are too short or too long, or do not begin with `LCTG`.
+    /// The data is too short, is too long, or does not start with a valid `LCTG` prefix.
     #[error("the data is not a Lictor gossip packet")]
     Magic,
     /// The packet has a protocol version that this program does not support.
     #[error("protocol version {0} is not supported; this agent supports version {VERSION}")]
     Version(u8),
-    /// The packet belongs to another pool: another datacenter, or another kind of pool.
+    /// The packet belongs to a different datacenter or a different kind of pool.
     #[error(
         "the packet belongs to another gossip pool: check whether an agent in another datacenter is configured to join \
          this one"
     )]
     ForeignPool,
-    /// The packet is not encrypted, and must be.
+    /// The packet is not encrypted, but this member requires encryption.
     #[error("the packet is not encrypted: check that the sender has the gossip encryption key")]
     Unencrypted,
-    /// The packet is encrypted, and this member has no key.
+    /// The packet is encrypted, but this member has no key.
     #[error("the packet is encrypted, but this agent has no gossip encryption key")]
     Encrypted,
-    /// The packet was encrypted with another key, or tampered with.
+    /// The packet was encrypted with an unknown key, or was tampered with.
     #[error("the packet is encrypted with a key that is not in this agent's keyring, or was tampered with")]
     Undecryptable,
-    /// The packet was damaged in transit.
+    /// The packet was corrupted in transit.
     #[error("the packet's checksum does not match")]
     Checksum,
     /// A message in the packet is invalid.
@@ -151,7 +155,7 @@ pub enum Malformed {
     Body,
 }
 
-/// Returns the bytes that a packet begins with.
+/// Returns the prefix of a packet.
 pub(super) fn header(pool: u32, form: Form) -> [u8; PREFIX_BYTES] {
     let mut bytes = [0; PREFIX_BYTES];
     bytes[0..4].copy_from_slice(&MAGIC);
@@ -160,10 +164,10 @@ pub(super) fn header(pool: u32, form: Form) -> [u8; PREFIX_BYTES] {
     bytes
 }
 
-/// Returns the form of a packet of the pool with this tag.
+/// Validates a packet's prefix, and returns the packet's form: plaintext or encrypted. `pool` is the expected pool tag.
 ///
 /// # Errors
-/// If the bytes do not begin like such a packet.
+/// Fails if the packet's length or prefix is invalid, or if the packet has another version or pool tag.
 pub(super) fn form(pool: u32, bytes: &[u8]) -> Result<Form, Malformed> {
     if bytes.len() < HEADER_BYTES || bytes.len() > MAX_STREAM_BYTES || bytes[0..4] != MAGIC {
         return Err(Malformed::Magic);
@@ -181,10 +185,10 @@ pub(super) fn form(pool: u32, bytes: &[u8]) -> Result<Form, Malformed> {
     }
 }
 
-/// Decodes the messages in a packet of the pool with this tag, which is in plain text.
+/// Decodes the messages in a plaintext packet. `pool` is the expected pool tag.
 ///
 /// # Errors
-/// If the bytes are not such a packet from end to end.
+/// Fails if the packet is encrypted or if any part of it is invalid.
 pub fn open(pool: u32, bytes: &[u8]) -> Result<Vec<Message>, Malformed> {
     if form(pool, bytes)? == Form::Encrypted {
         return Err(Malformed::Encrypted);
@@ -196,7 +200,7 @@ pub fn open(pool: u32, bytes: &[u8]) -> Result<Vec<Message>, Malformed> {
     messages(body)
 }
 
-/// Decodes messages up to the end of `body`.
+/// Decodes all messages in `body`.
 pub(super) fn messages(body: &[u8]) -> Result<Vec<Message>, Malformed> {
     let (mut reader, mut messages) = (Reader(body), Vec::new());
     while !reader.0.is_empty() {
@@ -208,23 +212,23 @@ pub(super) fn messages(body: &[u8]) -> Result<Vec<Message>, Malformed> {
     Ok(messages)
 }
 
-/// A packet that is being filled with messages.
+/// A builder that packs messages into a packet.
 #[derive(Debug)]
 pub struct Packer {
     bytes: Vec<u8>,
-    /// The most bytes up to the end of the messages.
+    /// The maximum length of `bytes`. The authentication tag does not count towards this limit.
     limit: usize,
     form: Form,
 }
 
 impl Packer {
-    /// Creates an empty packet in plain text for the pool with this tag, of at most `limit` bytes.
+    /// Creates an empty plaintext packet with the pool tag `pool` and a size limit of `limit` bytes.
     #[must_use]
     pub fn new(pool: u32, limit: usize) -> Self {
         Self::with_form(pool, limit, Form::Plain)
     }
 
-    /// Creates an empty packet.
+    /// Creates an empty packet of the given form, with a size limit of `limit` bytes.
     pub(super) fn with_form(pool: u32, limit: usize, form: Form) -> Self {
         let mut bytes = Vec::with_capacity(256);
         bytes.extend(header(pool, form));
@@ -237,7 +241,7 @@ impl Packer {
         self.form
     }
 
-    /// Returns how many bytes are left.
+    /// Returns the remaining capacity in bytes.
     #[must_use]
     pub const fn room(&self) -> usize {
         self.limit.saturating_sub(self.bytes.len())
@@ -249,7 +253,7 @@ impl Packer {
         self.bytes.len() == self.form.header_bytes()
     }
 
-    /// Adds a message that [`encode`] returned, if there is room. Returns whether there was.
+    /// Appends a message produced by [`encode`]. Returns `false` without appending if the message does not fit.
     pub fn push(&mut self, message: &[u8]) -> bool {
         let fits = message.len() <= self.room();
         if fits {
@@ -258,7 +262,7 @@ impl Packer {
         fits
     }
 
-    /// Completes a packet in plain text and returns its bytes.
+    /// Finishes a plaintext packet and returns its bytes.
     #[must_use]
     pub fn finish(mut self) -> Bytes {
         let sum = crc32c::crc32c(&self.bytes[HEADER_BYTES..]);
@@ -266,8 +270,8 @@ impl Packer {
         self.bytes.into()
     }
 
-    /// Completes an encrypted packet and returns its bytes. `encrypt` encrypts the messages in place and returns their
-    /// tag.
+    /// Finishes an encrypted packet and returns its bytes. `encrypt` must encrypt the messages in place and return the
+    /// authentication tag.
     pub(super) fn seal(
         mut self,
         nonce: [u8; NONCE_BYTES],
@@ -281,7 +285,7 @@ impl Packer {
     }
 }
 
-/// Encodes a message with its kind and length, as a packet holds it.
+/// Encodes a message, prefixed with its kind and length, for inclusion in a packet.
 #[must_use]
 pub fn encode(message: &Message) -> Bytes {
     let mut body = Writer(Vec::with_capacity(64));
@@ -452,7 +456,7 @@ impl Writer {
     }
 }
 
-/// The rest of the bytes to decode. Every method returns `None` if its value is missing or invalid.
+/// A cursor over the bytes that remain to be decoded. Each method returns `None` if the input is truncated or invalid.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -513,8 +517,10 @@ impl<'a> Reader<'a> {
         Some(SocketAddr::new(ip, u16::from_le_bytes(self.array()?)))
     }
 
-    /// Reads a list of at most `most` items. No memory is reserved ahead, because the announced number may be false.
-    /// And decoded items can be larger than their bytes, so the length of the packet alone is no limit.
+    /// Reads a list of at most `most` items.
+    ///
+    /// The list is not preallocated, because the declared count is untrusted. The `most` limit is needed because a
+    /// decoded item can be larger than its encoding, so the packet's length alone does not bound memory use.
     fn list<T>(&mut self, most: usize, read: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
         let (count, mut list) = (self.number()?, Vec::new());
         if count > most as u64 {
@@ -605,7 +611,7 @@ impl<'a> Reader<'a> {
         let kind = self.byte()?;
         let mut body = Reader(self.bytes()?);
         let message = body.body(kind)?;
-        // A message with more fields than we know does not belong to this version.
+        // Reject trailing bytes: a message with unknown fields is not valid in this version.
         body.0.is_empty().then_some(message)
     }
 

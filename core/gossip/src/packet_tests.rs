@@ -1,4 +1,4 @@
-//! Tests of the packet format, in a file of their own for their length.
+//! Tests of the wire format in `packet.rs`.
 
 use proptest::prelude::*;
 
@@ -135,7 +135,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_packet_is_refused(
+    fn corrupted_packet_is_rejected(
         messages in prop::collection::vec(messages(), 1..4),
         at in any::<prop::sample::Index>(),
         bit in 0..8_u32,
@@ -150,7 +150,7 @@ proptest! {
 }
 
 #[test]
-fn foreign_packets_are_refused_with_their_reason() {
+fn invalid_headers_are_rejected_with_the_matching_error() {
     let sound = packet(&[Message::Nack { seq: 1 }]);
     let with = |at: usize, byte: u8| {
         let mut bytes = sound.to_vec();
@@ -173,7 +173,7 @@ fn sealed(body: &[u8]) -> Bytes {
 }
 
 #[test]
-fn invalid_bodies_are_refused_despite_a_correct_checksum() {
+fn invalid_bodies_are_rejected_despite_a_correct_checksum() {
     let cases: [(&str, &[u8]); 9] = [
         ("an unknown kind", &[99, 0]),
         ("a length beyond the end", &[4, 200, 1]),
@@ -231,7 +231,7 @@ fn packet_stays_within_its_limit() {
     assert!(packer.finish().len() <= 100);
 }
 
-/// A message of each kind.
+/// Returns sample messages of every kind.
 fn each_message() -> Vec<Message> {
     let (name, from, seq, incarnation) = (Name::from("n"), Name::from("é"), 300, Incarnation(2));
     let (v4, v6): (SocketAddr, SocketAddr) = ("10.0.0.1:8301".parse().unwrap(), "[fd00::1]:8302".parse().unwrap());
@@ -293,7 +293,7 @@ fn each_message() -> Vec<Message> {
 }
 
 #[test]
-fn packets_are_those_of_version_2() {
+fn encoding_matches_the_version_2_samples() {
     let messages = each_message();
     let named = (0..).zip(&messages).map(|(number, message): (u32, _)| {
         let text = message.to_string();

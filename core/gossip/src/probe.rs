@@ -1,13 +1,13 @@
-//! Failure detection: one member is probed at a time, in an order that is shuffled for each round (SWIM, sections 3.1,
-//! 4.3).
+//! Failure detection. Members are probed one at a time, in an order that is reshuffled for each round (SWIM, sections
+//! 3.1 and 4.3).
 //!
-//! 1. The member gets a **ping**.
-//! 2. If it does not answer within the probe timeout, a few others are asked for an **indirect ping**, and the member
-//!    is tried over a stream: one bad path between two machines is not a failure. A helper that cannot reach it either
-//!    answers with a **nack**. If even the nacks are missing, we are the slow one (Lifeguard).
-//! 3. If nobody got an answer by the end of the interval, the member is **suspected**.
+//! 1. The local member sends a **ping** to the target.
+//! 2. If no ack arrives within the probe timeout, it asks a few other members for an **indirect ping** and retries over
+//!    a stream, because one bad network path does not mean that the target has failed. A helper that cannot reach the
+//!    target replies with a **nack**. Missing nacks suggest that the local member itself is slow (Lifeguard).
+//! 3. If no ack has arrived by the end of the probe interval, the target is **suspected**.
 //!
-//! The probe list holds each member once. So the time until a failure is noticed has a bound, not just a mean.
+//! The probe list contains each member once, so the worst-case time to detect a failure is bounded.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -19,12 +19,12 @@ use crate::coordinate::Coordinate;
 use lictor_base::id::Incarnation;
 use lictor_base::time::{Duration, Instant};
 
-/// The most indirect pings in progress for others. Further requests are ignored.
+/// The maximum number of concurrent indirect pings on behalf of other members. Further requests are ignored.
 const MAX_RELAYS: usize = 1024;
-/// The most draws in search of a few members in a large pool.
-const DRAWS: usize = 64;
-/// The time after which an indirect ping has failed, in percent of the probe timeout. The nack must arrive before the
-/// prober's own time is over (Lifeguard, section IV-A).
+/// The maximum number of random samples that `pick` takes in a large pool.
+const MAX_PICK_ATTEMPTS: usize = 64;
+/// The timeout of an indirect ping, as a percentage of the probe timeout. The nack must reach the prober before the
+/// prober times out (Lifeguard, section IV-A).
 const NACK_AFTER_PERCENT: u32 = 80;
 
 /// The current probe.
@@ -32,7 +32,7 @@ const NACK_AFTER_PERCENT: u32 = 80;
 pub(super) struct Probe {
     seq: u64,
     target: Name,
-    /// The incarnation that is suspected if no answer comes.
+    /// The target's incarnation, which is suspected if no ack arrives.
     incarnation: Incarnation,
     sent: Instant,
     /// The time at which the next probe begins.
@@ -43,15 +43,15 @@ pub(super) struct Probe {
 
 #[derive(Clone, Debug)]
 enum Stage {
-    /// The target was pinged.
+    /// A direct ping has been sent to the target.
     Direct,
-    /// Others were asked for an indirect ping: how many, and which of them sent a nack.
+    /// Indirect pings have been requested from `asked` members. `nacks` holds the members that replied with a nack.
     Indirect { asked: usize, nacks: BTreeSet<SocketAddr> },
     /// The target has answered.
     Answered,
 }
 
-/// An indirect ping for another member.
+/// An indirect ping that this member performs on behalf of another member.
 #[derive(Clone, Debug)]
 pub(super) struct Relay {
     origin: SocketAddr,
@@ -59,7 +59,8 @@ pub(super) struct Relay {
 }
 
 impl Gossip {
-    /// Takes the next step of the probe: begins one, or goes on after a missing answer.
+    /// Handles the probe timer. If the direct ping has timed out, falls back to indirect pings. Otherwise, ends the
+    /// current probe and starts the next one.
     pub(super) fn advance_probe(&mut self) {
         match self.probe.take() {
             Some(probe) if matches!(probe.stage, Stage::Direct) => return self.probe_indirectly(probe),
@@ -86,8 +87,8 @@ impl Gossip {
         Message::Ping { seq, target, from: self.name.clone(), reply_to: self.address() }
     }
 
-    /// Adds to a ping that its target is suspected, so that the target learns of it first (buddy system; Lifeguard,
-    /// section IV-C).
+    /// Returns `ping`, followed by a `Suspect` message if the target is suspected. The target then learns of the
+    /// suspicion early (Lifeguard's buddy system, section IV-C).
     fn with_suspicion(&self, ping: Message, target: &Name) -> Vec<Message> {
         let mut messages = vec![ping];
         if self.options.buddy
@@ -136,7 +137,7 @@ impl Gossip {
             let ping = self.ping(probe.seq, probe.target.clone());
             self.send_stream(address, &self.with_suspicion(ping, &probe.target));
         }
-        // If we are late because the machine was busy, the others get their time all the same.
+        // Give the helpers a full probe timeout, even if this timer fired late because the machine was busy.
         probe.ends = probe.ends.max(self.now + self.health.scale(self.options.probe_timeout));
         self.timers.set(Due::Probe, probe.ends);
         probe.stage = Stage::Indirect { asked: helpers.len(), nacks: BTreeSet::new() };
@@ -146,7 +147,8 @@ impl Gossip {
     fn conclude_probe(&mut self, probe: &Probe) {
         let Stage::Indirect { asked, nacks } = &probe.stage else { return };
         self.counters.probes_failed += 1;
-        // Missing nacks indicate that we are slow. Where nobody was asked, the failed probe itself is the only sign.
+        // Missing nacks suggest that this member is slow. Without helpers, the failed probe itself is the only
+        // evidence.
         let missing = if *asked == 0 { 1 } else { asked.saturating_sub(nacks.len()) };
         self.health.worsen(u32::try_from(missing).unwrap_or(u32::MAX));
         let claim = Claim { incarnation: probe.incarnation, state: State::Suspect, profile: None };
@@ -167,7 +169,7 @@ impl Gossip {
         }
         let doubted = self.members.get(from).filter(|member| self.options.buddy && member.state != State::Alive);
         match doubted.and_then(|member| self.claim_message(member, &self.name)) {
-            // The buddy system in the other direction: a sender that is not thought to be alive should know.
+            // The buddy system in reverse: notify the sender that it is not considered alive.
             Some(claim) => self.send(answer_to, &[ack, claim]),
             None => self.send(answer_to, &[ack]),
         }
@@ -186,14 +188,15 @@ impl Gossip {
         self.send(address, &[ping]);
     }
 
-    /// Sends a nack for an indirect ping that was not answered.
+    /// Sends a nack for an indirect ping that timed out.
     pub(super) fn relay_failed(&mut self, own_seq: u64) {
         if let Some(relay) = self.relays.remove(&own_seq) {
             self.send(relay.origin, &[Message::Nack { seq: relay.origin_seq }]);
         }
     }
 
-    /// Handles the answer to a ping: our own, or an indirect one.
+    /// Handles an ack. The ack answers either this member's own probe, or a ping that this member sent on behalf of
+    /// another member.
     pub(super) fn handle_ack(
         &mut self,
         from: SocketAddr,
@@ -219,7 +222,7 @@ impl Gossip {
         let (target, round_trip, ends) = (probe.target.clone(), self.now.since(probe.sent), probe.ends);
         self.timers.set(Due::Probe, ends.max(self.now));
         self.health.improve();
-        // An answer over a stream, or through others, does not measure the path between us.
+        // An ack that arrived over a stream or through a helper does not measure the direct round-trip time.
         let is_direct = !by_stream && self.members.get(&target).is_some_and(|member| member.address == from);
         if let Some(coordinate) = coordinate
             && is_direct
@@ -237,33 +240,34 @@ impl Gossip {
                     nacks.insert(from);
                 }
             }
-            // A nack may arrive after the answer.
+            // A nack may arrive after the ack.
             Some(probe) if probe.seq == seq => {}
             _ => self.counters.unexpected += 1,
         }
     }
 
-    /// Returns up to `count` different other members that satisfy `will_do`, drawn at random.
-    pub(super) fn pick(&mut self, count: usize, will_do: impl Fn(&Member) -> bool) -> Vec<Name> {
+    /// Returns up to `count` distinct, randomly chosen members that satisfy `is_eligible`. The local member is never
+    /// included.
+    pub(super) fn pick(&mut self, count: usize, is_eligible: impl Fn(&Member) -> bool) -> Vec<Name> {
         let mut picked: Vec<Name> = Vec::with_capacity(count);
         if self.probe_list.len() <= 4 * count {
-            // In a small pool, draws would often repeat: examine all members, in random order.
+            // In a small pool, random samples would often repeat, so visit all members in random order.
             let mut all: Vec<usize> = (0..self.probe_list.len()).collect();
             while picked.len() < count && !all.is_empty() {
                 let name = &self.probe_list[all.swap_remove(self.rng.below(all.len() as u64) as usize)];
-                if will_do(&self.members[name]) {
+                if is_eligible(&self.members[name]) {
                     picked.push(name.clone());
                 }
             }
             return picked;
         }
-        // A few unsuccessful draws cost less than to examine every member of a large pool.
-        for _ in 0..DRAWS {
+        // In a large pool, a few wasted samples are cheaper than visiting every member.
+        for _ in 0..MAX_PICK_ATTEMPTS {
             if picked.len() == count {
                 break;
             }
             let name = &self.probe_list[self.rng.below(self.probe_list.len() as u64) as usize];
-            if !picked.contains(name) && will_do(&self.members[name]) {
+            if !picked.contains(name) && is_eligible(&self.members[name]) {
                 picked.push(name.clone());
             }
         }
@@ -275,17 +279,17 @@ impl Gossip {
         self.seq
     }
 
-    /// Returns a number for an exchange, from the same sequence.
+    /// Returns a new sequence number for a push/pull exchange. Probes use the same counter.
     pub(super) fn exchange_seq(&mut self) -> u64 {
         self.next_seq()
     }
 
-    /// Returns a number for a vote, from the same sequence.
+    /// Returns a new sequence number for a vote on a name conflict. Probes use the same counter.
     pub(super) fn vote_seq(&mut self) -> u64 {
         self.next_seq()
     }
 
-    /// Returns the time for a direct answer, scaled by our local health.
+    /// Returns the timeout of a direct ping, scaled by the local health multiplier.
     #[must_use]
     pub fn probe_timeout(&self) -> Duration {
         self.health.scale(self.options.probe_timeout)

@@ -1,16 +1,16 @@
 //! Suspicions: deadlines that confirmations shorten (Lifeguard, section IV-B: local health aware suspicion).
 //!
-//! Plain SWIM gives a suspected member one fixed time to refute the suspicion. Lifeguard begins with a long time, and
-//! shortens it as *other* members come to suspect the same one. A slow member that suspects others stays alone, so they
-//! have time to refute it. A dead member is soon suspected by all that probe it. With `c` of `k` expected confirmations
-//! the time is
+//! Plain SWIM gives a suspected member a fixed time to refute the suspicion. Lifeguard begins with a long timeout, and
+//! shortens it as *other* members confirm the suspicion. A slow member's suspicions get no confirmations, so the
+//! suspected members have time to refute them. A dead member is soon suspected by every member that probes it. With `c`
+//! of `k` expected confirmations, the timeout is
 //!
 //! > max − (max − min) · log(c + 1) / log(k + 1), but at least min
 //!
 //! so the first confirmation counts most.
 //!
-//! A refutation spreads by chance, and in a pool of a few members it may miss one of them. So shortly before the deadline
-//! we tell the suspected member of our suspicion ourselves: if it is alive, it answers.
+//! A refutation spreads by random gossip, so in a small pool it may miss a member. Shortly before the deadline, the
+//! local member therefore notifies the suspected member directly. If the suspected member is alive, it answers.
 
 use std::collections::BTreeSet;
 
@@ -21,24 +21,26 @@ use lictor_base::time::{Duration, Instant};
 
 /// Our suspicion of a member.
 ///
-/// Invariants: `accusers` holds the member that began it and at most `wanted` others; the deadline is never before
-/// `begun + least`, and only ever gets earlier.
+/// Invariants:
+///
+/// - `accusers` holds the member that raised the suspicion and at most `wanted` others.
+/// - The deadline only moves earlier, and is never before `begun + least`.
 #[derive(Clone, Debug)]
 pub struct Suspicion {
-    /// The suspected incarnation. A higher one clears the suspicion.
+    /// The suspected incarnation. A higher incarnation clears the suspicion.
     pub incarnation: Incarnation,
     begun: Instant,
     least: Duration,
     most: Duration,
     wanted: u32,
     accusers: BTreeSet<Name>,
-    /// Whether the member was told.
-    told: bool,
+    /// Whether the suspected member has been notified directly.
+    notified: bool,
 }
 
 impl Suspicion {
-    /// Creates a suspicion that `accuser` began. It lasts for `most`, and only for `least` once `wanted` others have
-    /// confirmed it.
+    /// Creates a suspicion raised by `accuser`. The timeout starts at `most` and shrinks to `least` once `wanted` other
+    /// members have confirmed the suspicion.
     #[must_use]
     pub fn new(
         incarnation: Incarnation,
@@ -47,11 +49,11 @@ impl Suspicion {
         (least, most): (Duration, Duration),
         now: Instant,
     ) -> Self {
-        Self { incarnation, begun: now, least, most, wanted, accusers: BTreeSet::from([accuser]), told: false }
+        Self { incarnation, begun: now, least, most, wanted, accusers: BTreeSet::from([accuser]), notified: false }
     }
 
-    /// Adds a confirmation. Returns whether it is new and brings the deadline closer, so that others should learn of
-    /// it.
+    /// Records a confirmation from `accuser`. Returns `true` if the confirmation is new and shortens the timeout. The
+    /// caller should then rebroadcast the confirmation.
     pub fn confirm(&mut self, accuser: &Name) -> bool {
         self.confirmations() < self.wanted && self.accusers.insert(accuser.clone())
     }
@@ -62,17 +64,19 @@ impl Suspicion {
         u32::try_from(self.accusers.len() - 1).unwrap_or(u32::MAX)
     }
 
-    /// Returns the time of the next step: to tell the member, and then to declare it dead.
+    /// Returns when the next step is due. The first step notifies the suspected member, and the second declares it
+    /// dead.
     #[must_use]
     pub fn next_step(&self) -> Instant {
         let deadline = self.deadline();
-        // This leaves time for an answer, and the others time to bring the refutation first.
-        if self.told { deadline } else { self.begun + deadline.since(self.begun).saturating_sub(self.least / 4) }
+        // Notify late enough for a refutation to arrive by gossip first, but early enough for the member to reply.
+        if self.notified { deadline } else { self.begun + deadline.since(self.begun).saturating_sub(self.least / 4) }
     }
 
-    /// Returns whether the member is to be told now, and notes that it is. A late confirmation leaves no time for that.
+    /// Returns whether the suspected member should be notified now, and if so marks it as notified. Returns `false` if
+    /// the deadline has already passed. That can happen when a late confirmation moves the deadline earlier.
     pub(super) fn tell(&mut self, now: Instant) -> bool {
-        now < self.deadline() && !std::mem::replace(&mut self.told, true)
+        now < self.deadline() && !std::mem::replace(&mut self.notified, true)
     }
 
     /// Returns the time at which the member is declared dead unless it refutes the suspicion.
@@ -123,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn suspicion_without_possible_confirmations_lasts_least() {
+    fn suspicion_without_expected_confirmations_uses_the_minimum_timeout() {
         let mut s = suspicion(0);
         assert!((seconds(&s) - 2.0).abs() < 1e-6);
         assert!(!s.confirm(&Name::from("b")));

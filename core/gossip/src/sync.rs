@@ -1,10 +1,12 @@
-//! Push/pull: the exchange of full states. It serves to join a pool, to repair what broadcasts missed, and to reach
-//! failed members again.
+//! Push/pull: the exchange of the full state between two members. It is used to join a pool, to repair missed
+//! broadcasts, and to reconnect to failed members.
 //!
-//! A request carries all that one member knows, and the answer all that the other one knows. Both merge what they
-//! receive, so that they agree afterwards. Request and answer are separate packets over streams, so no connection has
-//! to stay open. A member that the other one declares dead and we consider alive is only suspected, so that it can
-//! refute that. In this way, the halves of a partition become one pool again.
+//! The request carries the sender's full state, and the reply carries the receiver's. Both sides merge what they
+//! receive, so they agree afterwards. The request and the reply travel over separate streams, so no connection has to
+//! stay open.
+//!
+//! The remote state may list a member as dead while the local state lists it as alive. Such a member is only marked as
+//! suspect, so that it can refute the claim. This lets the two sides of a healed partition merge into one pool.
 
 use std::net::SocketAddr;
 
@@ -17,39 +19,40 @@ use super::{Due, Gossip, Phase};
 use lictor_base::id::{Incarnation, LamportTime};
 use lictor_base::time::Instant;
 
-/// The most bytes of user events in a full state.
+/// The maximum total size of the user events in a push/pull message, in bytes.
 const EVENT_BYTES: usize = 512 << 10;
 
-/// The number of exchanges in progress beyond which none is begun with an unknown member.
+/// The maximum number of concurrent exchanges. At this limit, the member starts no further exchanges to discover
+/// unknown members. Other exchanges are not limited.
 const MAX_EXCHANGES: usize = 8;
 
-/// A request that was not answered yet.
+/// A push/pull request that is waiting for its reply.
 #[derive(Clone, Debug)]
 pub(super) struct Exchange {
     to: SocketAddr,
     is_join: bool,
-    /// Our incarnation in the request.
+    /// The local incarnation when the request was sent.
     incarnation: Incarnation,
 }
 
-/// The members that were new to us in the packet that is being handled.
+/// The allowance of new members for the current packet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Newcomers {
-    /// How many more are taken.
+    /// The number of new members that can still be accepted.
     room: usize,
-    /// How many were refused.
+    /// The number of new members that were rejected.
     refused: u64,
-    /// The sender of a full state, which is taken in any case.
+    /// The sender of a push/pull message. The sender is always accepted as a member.
     sender: Option<Name>,
 }
 
 impl Newcomers {
-    /// Returns the beginning of a packet that may bring `room` members.
+    /// Creates a limit that accepts up to `room` new members.
     pub(super) const fn up_to(room: usize) -> Self {
         Self { room, refused: 0, sender: None }
     }
 
-    /// Returns whether another one is taken.
+    /// Counts a new member against the limit, and returns whether the member is accepted.
     pub(super) fn take(&mut self, name: &Name) -> bool {
         if self.sender.as_ref() == Some(name) {
             return true;
@@ -62,23 +65,22 @@ impl Newcomers {
 }
 
 impl Gossip {
-    /// Joins the pool through the members at these addresses. Each attempt ends in [`Event::JoinSucceeded`] or
-    /// [`Event::JoinFailed`]; our own address is skipped.
+    /// Joins the pool through the members at `addresses`, skipping the local address. Each attempt results in
+    /// [`Event::JoinSucceeded`] or [`Event::JoinFailed`].
     pub fn join(&mut self, now: Instant, addresses: impl IntoIterator<Item = SocketAddr>) {
         self.now = now;
         let own = self.address();
         for address in addresses {
             let under_way = self.exchanges.values().any(|exchange| exchange.is_join && exchange.to == address);
             if self.phase == Phase::Active && address != own && !under_way {
-                // Events that are older than the join are not for us. Which those are is known only when the answer
-                // arrives.
+                // Events fired before the join must not be delivered. Only the reply reveals which events those are.
                 self.awaits_events |= self.live == 1 && !self.restored;
                 self.begin_exchange(address, true);
             }
         }
     }
 
-    /// Handles the owner's report that it could not open a stream to this address.
+    /// Handles the driver's report that it could not open a stream to `address`.
     pub fn handle_unreachable(&mut self, now: Instant, address: SocketAddr, reason: &str) {
         self.now = now;
         let failed: Vec<u64> =
@@ -90,7 +92,7 @@ impl Gossip {
         self.rival_unreachable(address);
     }
 
-    /// Begins an exchange with a random live member.
+    /// Starts an exchange with a random live member, and schedules the next exchange.
     pub(super) fn sync(&mut self) {
         if let Some(name) = self.pick(1, |member| member.state.is_live()).pop() {
             self.begin_exchange(self.members[&name].address, false);
@@ -98,8 +100,8 @@ impl Gossip {
         self.timers.set(Due::PushPull, self.now + self.options.push_pull_every(self.live));
     }
 
-    /// Begins an exchange with a member of the pool that we do not know. The claims about it have missed us, which can
-    /// happen when many members join at once.
+    /// Starts an exchange with a pool member that the local member does not know yet. When many members join at the
+    /// same time, the local member can miss the broadcasts about some of them.
     pub(super) fn exchange_with_unknown(&mut self, name: &Name, address: SocketAddr) {
         let room = self.exchanges.len() < MAX_EXCHANGES && self.members.len() < self.options.max_members;
         let under_way = self.exchanges.values().any(|exchange| exchange.to == address);
@@ -108,8 +110,8 @@ impl Gossip {
         }
     }
 
-    /// Tries a random failed member from time to time: the fewer there are in relation to the live ones, the more
-    /// rarely.
+    /// Tries to reconnect to a random failed member. The probability of an attempt is the ratio of failed members to
+    /// live members.
     pub(super) fn reconnect(&mut self) {
         self.timers.set(Due::Reconnect, self.now + self.options.reconnect_interval);
         if self.members.len() == self.live {
@@ -134,7 +136,7 @@ impl Gossip {
         self.send_stream(to, &[state]);
     }
 
-    /// Ends an exchange that was not answered in time, or could not begin.
+    /// Ends an exchange that timed out or whose stream could not be opened.
     pub(super) fn exchange_failed(&mut self, seq: u64, reason: JoinError) {
         if let Some(Exchange { to, is_join: true, .. }) = self.exchanges.remove(&seq) {
             self.awaits_events &= self.exchanges.values().any(|exchange| exchange.is_join);
@@ -163,7 +165,7 @@ impl Gossip {
         }))
     }
 
-    /// Merges the full state of another member, and answers it if it is a request.
+    /// Merges another member's full state. If the message is a request, also replies with the local state.
     pub(super) fn handle_push_pull(&mut self, state: &PushPull) {
         let mut joined = None;
         if state.is_reply {
@@ -182,7 +184,8 @@ impl Gossip {
             self.events.ignore_known();
             self.awaits_events = false;
         }
-        // We have asked for the answer, and each may double the pool: so a large one is learnt in a few exchanges.
+        // This member asked for the reply, so the reply is allowed to double the pool. A large pool is then discovered
+        // in a few exchanges.
         let most = if state.is_reply { self.options.max_newcomers.max(self.live) } else { self.options.max_newcomers };
         self.newcomers = Newcomers { sender: Some(state.from.clone()), ..Newcomers::up_to(most) };
         self.suppress_rebroadcast = self.live == 1;
@@ -201,7 +204,8 @@ impl Gossip {
         }
         self.events.witness(state.event_clock);
         if let Some((address, sent)) = joined {
-            // Our tags may have changed since we asked, when hardly anybody was there to be told.
+            // The local tags may have changed after the request was sent, when there were few members to broadcast to.
+            // If so, broadcast the tags again.
             let us = &self.members[&self.name];
             let listed = state.members.iter().find(|record| record.name == self.name);
             if listed.map_or(sent, |record| record.incarnation) < us.incarnation {
@@ -209,16 +213,16 @@ impl Gossip {
                 claim.inspect(|claim| self.broadcast(claim));
             }
             self.broadcast_intent(IntentKind::Stay);
-            // The answer lacks members that joined elsewhere at the same time, and broadcasts about them may miss us
-            // while hardly anybody knows us. So we ask once more soon.
+            // The reply omits members that joined through other members at the same time. Few members know this member
+            // yet, so it may miss the broadcasts about those newcomers. Schedule another exchange soon.
             let again = self.rng.duration(self.options.probe_interval, self.options.push_pull_interval / 3);
             self.timers.set(Due::PushPull, self.now + again);
             self.pool_events.push_back(Event::JoinSucceeded { address });
         }
     }
 
-    /// Begins an exchange with a live member, because a full state had more new members than we take from one. If they
-    /// exist, somebody will answer who knows them.
+    /// Starts an exchange with a live member, because a push/pull message listed too many new members. If the rejected
+    /// members really exist, a later reply will include them.
     fn ask_for_more_members(&mut self) {
         if self.exchanges.len() < MAX_EXCHANGES
             && let Some(name) = self.pick(1, |member| member.state.is_live()).pop()
@@ -232,8 +236,7 @@ impl Gossip {
         match self.members.get(&record.name) {
             None if !record.state.is_live() && self.is_removed(&record.name, record.incarnation) => return,
             None if !record.state.is_live() => self.add_gone_member(record),
-            // We consider this member alive, and it may be. As a suspect it has time to refute that; declared dead it
-            // would have none.
+            // The member may still be alive, so only suspect it. That gives it time to refute the claim.
             Some(member) if member.state.is_live() && record.state == State::Dead && record.name != self.name => {
                 claim = Claim { state: State::Suspect, ..claim };
                 self.handle_claim(&record.name, &claim, &state.from);
@@ -245,8 +248,8 @@ impl Gossip {
         }
     }
 
-    /// Adds a member that was gone before we learned of it, so that all agree on who is missing. It is removed when the
-    /// others remove it.
+    /// Adds a member that had already failed or left when the local member learned of it. The whole pool then agrees on
+    /// which members are missing. The member keeps its age, so the whole pool removes it at the same time.
     fn add_gone_member(&mut self, record: &Record) {
         let Record { name, incarnation, state, profile, age, intent } = record;
         if *incarnation > bounds::accusation(Incarnation(0)) {
@@ -267,11 +270,10 @@ impl Gossip {
         }
     }
 
-    /// Fires a user event for all members, including ourselves: it is reported as an event like any other. Returns its
-    /// Lamport time.
+    /// Broadcasts a user event and returns its Lamport time. The event is also delivered to the local member.
     ///
     /// # Errors
-    /// If it is too large, or we are leaving.
+    /// Fails if the event is too large, or if this member is leaving or has left.
     pub fn fire(&mut self, now: Instant, event: UserEvent) -> Result<LamportTime, FireError> {
         self.now = now;
         let (bytes, limit) = (event.name.len() + event.payload.len(), self.options.user_event_bytes);
@@ -283,7 +285,7 @@ impl Gossip {
         }
         let time = self.events.advance();
         let timed = TimedEvent { time, event };
-        // Its time makes it new, whatever others have fired.
+        // The event has a fresh Lamport time, so the buffer always accepts it as new.
         self.events.receive(&timed);
         self.broadcast(&Message::Event(timed.clone()));
         self.pool_events.push_back(Event::UserEvent(timed));

@@ -1,8 +1,10 @@
-//! User events: each is delivered at most once on every member.
+//! User events, and the buffer that prevents a member from delivering an event twice.
 //!
-//! Events are ordered by Lamport time. A member remembers those of the last [`WINDOW`] times, and refuses older ones,
-//! because it could not tell whether it had them. A member that joins begins after the events that the pool had by
-//! then. A member that restarts begins after the last time that it had seen before, if its owner restores that.
+//! Events are ordered by Lamport time. A member keeps the events of the last [`WINDOW`] Lamport times. It rejects older
+//! events, because it cannot detect whether they are duplicates.
+//!
+//! A joining member ignores the events that were fired before it joined. A restarted member ignores events up to the
+//! last Lamport time that it saw before the restart. For this to work, the driver must restore that time.
 
 use bytes::Bytes;
 use uuid::Uuid;
@@ -10,40 +12,40 @@ use uuid::Uuid;
 use super::bounds;
 use lictor_base::id::LamportTime;
 
-/// The number of Lamport times for which events are remembered.
+/// The size of the event buffer, in Lamport times. Events with older times are dropped.
 pub const WINDOW: usize = 512;
-/// The most events of one Lamport time. Correct members rarely share one at all.
+/// The maximum number of events with the same Lamport time. Events from well-behaved members rarely share a time.
 pub const PER_TIME: usize = 16;
 
-/// An event for all members.
+/// An event that is broadcast to all members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UserEvent {
-    /// The identifier, drawn by the sender, which distinguishes events of the same name and time.
+    /// A random ID chosen by the sender. It distinguishes events with the same name and Lamport time.
     pub id: Uuid,
-    /// The name.
+    /// The event's name.
     pub name: String,
-    /// The payload.
+    /// The event's opaque payload.
     pub payload: Bytes,
 }
 
-/// An event with its time.
+/// A user event and its Lamport time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimedEvent {
-    /// The Lamport time at which it was fired.
+    /// The Lamport time at which the event was fired.
     pub time: LamportTime,
     /// The event.
     pub event: UserEvent,
 }
 
-/// The reason why an event was refused.
+/// The reason why an event could not be fired.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FireError {
-    /// It would not fit into a datagram.
+    /// The event is too large for a datagram.
     #[error("user event exceeds the limit of {limit} bytes: its name and payload take {bytes} bytes")]
     TooLarge {
-        /// The size of its name and payload.
+        /// The combined size of the event's name and payload, in bytes.
         bytes: usize,
-        /// The most bytes allowed.
+        /// The size limit, in bytes.
         limit: usize,
     },
     /// This member is leaving, or has left.
@@ -51,32 +53,32 @@ pub enum FireError {
     Leaving,
 }
 
-/// A Lamport clock (1978): advances with what we do and what we receive.
+/// A Lamport clock (Lamport, 1978), which advances with local events and with received timestamps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LamportClock {
-    /// The latest time given or received.
+    /// The latest time that was issued or observed.
     latest: LamportTime,
 }
 
 impl LamportClock {
-    /// Returns the latest time given or received.
+    /// Returns the latest time that was issued or observed.
     #[must_use]
     pub const fn latest(self) -> LamportTime {
         self.latest
     }
 
-    /// Returns a time for something new, later than all known times.
+    /// Advances the clock and returns a time that is later than all known times.
     pub fn advance(&mut self) -> LamportTime {
         self.latest = self.latest.next();
         self.latest
     }
 
-    /// Advances the clock to a time that somebody else names, as far as it is followed ([`bounds`]).
+    /// Advances the clock to a time received from another member. [`bounds`] limits how far the clock can jump.
     pub fn witness(&mut self, time: LamportTime) {
         self.latest = self.latest.max(bounds::time(self.latest, time));
     }
 
-    /// Advances the clock to a time that it has shown before.
+    /// Advances the clock to a previously saved time, without limiting the jump.
     pub fn restore(&mut self, time: LamportTime) {
         self.latest = self.latest.max(time);
     }
@@ -85,13 +87,13 @@ impl LamportClock {
 /// The result of receiving an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reception {
-    /// It is new: deliver it and pass it on.
+    /// The event is new and should be delivered and rebroadcast.
     New,
-    /// It was received before.
+    /// The event is a duplicate.
     Seen,
-    /// It is older than our membership, or too old to tell whether it was received before, or of an absurd time.
+    /// The event predates this member's join, is too old for duplicate detection, or is implausibly far in the future.
     Old,
-    /// There are too many events of its time.
+    /// The buffer already holds the maximum number of events with this Lamport time.
     Crowded,
 }
 
@@ -101,52 +103,55 @@ struct Slot {
     events: Vec<UserEvent>,
 }
 
-/// The recent events, and the clock that orders them.
+/// A ring buffer of recent events, together with the Lamport clock that orders them.
 ///
-/// Invariants: a slot's index is its time modulo [`WINDOW`]; no slot has more than [`PER_TIME`] events; every event
-/// that was ever new is in its slot, or its time is at least [`WINDOW`] behind the clock.
+/// Invariants:
+///
+/// - A slot's index is its time modulo [`WINDOW`].
+/// - A slot holds at most [`PER_TIME`] events.
+/// - Every accepted event is still in its slot, unless its time is at least [`WINDOW`] behind the clock.
 #[derive(Clone, Debug, Default)]
 pub struct EventBuffer {
     clock: LamportClock,
-    /// The first time whose events are for us.
+    /// The earliest Lamport time to accept. Events with an earlier time are not delivered.
     first: LamportTime,
-    /// The events by time; empty before the first event, then [`WINDOW`] slots.
+    /// The events, indexed by Lamport time. The [`WINDOW`] slots are allocated when the first event arrives.
     slots: Vec<Slot>,
 }
 
 impl EventBuffer {
-    /// Returns the latest time of an event. If it is restored after a restart, no event is delivered twice.
+    /// Returns the latest event time. Restoring this time after a restart prevents events from being delivered twice.
     #[must_use]
     pub const fn latest(&self) -> LamportTime {
         self.clock.latest()
     }
 
-    /// Returns a time for a new event.
+    /// Advances the clock and returns the Lamport time for a new event.
     pub fn advance(&mut self) -> LamportTime {
         self.clock.advance()
     }
 
-    /// Advances the clock to a time that others know.
+    /// Advances the clock to a time received from another member.
     pub fn witness(&mut self, time: LamportTime) {
         self.clock.witness(time);
     }
 
-    /// Ignores all events up to the latest time that is known.
+    /// Ignores all events up to and including the latest known time.
     pub fn ignore_known(&mut self) {
         self.first = self.first.max(self.latest().next());
     }
 
-    /// Ignores all events up to `time`, which this member has stored in its previous run.
+    /// Ignores all events up to and including `time`, which this member saved before it restarted.
     pub fn restore(&mut self, time: LamportTime) {
         self.first = self.first.max(time.next());
         self.clock.restore(time);
     }
 
-    /// Receives an event, and remembers it if it is new.
+    /// Classifies a received event, and stores the event if it is new.
     pub fn receive(&mut self, received: &TimedEvent) -> Reception {
         self.clock.witness(received.time);
         let oldest = self.clock.latest().0.saturating_sub(WINDOW as u64 - 1);
-        // Later than the clock is only what was too absurd to be followed.
+        // An event is ahead of the clock only if the clock rejected the event's time as too large.
         if received.time < self.first || received.time.0 < oldest || received.time > self.clock.latest() {
             return Reception::Old;
         }
@@ -155,7 +160,8 @@ impl EventBuffer {
         }
         let slot = &mut self.slots[(received.time.0 % WINDOW as u64) as usize];
         if slot.time != received.time {
-            // The events in this slot are older by the whole window: if they were newer, this event would be too old.
+            // The slot's events are at least a full window older. If they were newer, this event would have been
+            // rejected as too old.
             *slot = Slot { time: received.time, events: Vec::new() };
         }
         if slot.events.iter().any(|event| event.id == received.event.id) {
@@ -168,7 +174,8 @@ impl EventBuffer {
         Reception::New
     }
 
-    /// Returns the latest events, the newest last, as many as fit into `bytes`, for a member that may have missed some.
+    /// Returns the most recent events that fit into `bytes`, oldest first. Push/pull messages carry these events, in
+    /// case the receiver missed some of them.
     #[must_use]
     pub fn recent(&self, bytes: usize) -> Vec<TimedEvent> {
         let mut all: Vec<TimedEvent> = (self.slots.iter())
@@ -199,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn event_is_new_once() {
+    fn duplicate_event_is_detected() {
         let mut buffer = EventBuffer::default();
         assert_eq!(buffer.receive(&event(3, 1)), Reception::New);
         assert_eq!(buffer.receive(&event(3, 1)), Reception::Seen);
@@ -212,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn event_beyond_the_window_is_refused() {
+    fn event_older_than_the_window_is_rejected() {
         let mut buffer = EventBuffer::default();
         assert_eq!(buffer.receive(&event(1, 1)), Reception::New);
         assert_eq!(buffer.receive(&event(513, 2)), Reception::New);
@@ -231,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn events_of_one_time_are_limited() {
+    fn events_per_lamport_time_are_limited() {
         let mut buffer = EventBuffer::default();
         for id in 0..PER_TIME as u128 {
             assert_eq!(buffer.receive(&event(1, id)), Reception::New);
@@ -241,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn absurd_time_does_not_end_the_events() {
+    fn implausible_time_does_not_block_later_events() {
         let mut buffer = EventBuffer::default();
         assert_eq!(buffer.receive(&event(u64::MAX, 1)), Reception::Old);
         let next = buffer.advance();
@@ -252,7 +259,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn event_is_never_new_twice(received in prop::collection::vec((0..2000_u64, 0..3_u128), 0..300)) {
+        fn event_is_never_delivered_twice(received in prop::collection::vec((0..2000_u64, 0..3_u128), 0..300)) {
             let mut buffer = EventBuffer::default();
             let mut delivered = std::collections::BTreeSet::new();
             for (time, id) in received {

@@ -1,13 +1,16 @@
-//! Network coordinates: the estimated distance between members that never exchanged a packet.
+//! Network coordinates, which estimate the round-trip time between members that have never exchanged a packet. Each
+//! direct probe updates the local coordinate.
 //!
-//! In Vivaldi (Dabek and others, 2004), every member has a position in a space of a few dimensions, and a height above
-//! it for the path from the machine into the network. Each measured round trip acts as a spring between two positions:
-//! if it is longer than their distance it pushes them apart, otherwise it pulls them together. The less a member trusts
-//! its own position, and the more that of the other, the further it moves.
+//! In Vivaldi (Dabek et al., 2004), each member has a position in a low-dimensional space, plus a height that models
+//! the latency of its access link. Each measured round trip acts as a spring between two positions. The spring pushes
+//! the positions apart if the round trip is longer than their distance, and otherwise pulls them together. A member
+//! moves further when its own error estimate is high and the other member's estimate is low.
 //!
-//! Three refinements come from Ledlie and others (2007): a median of the last few round trips with each member, because
-//! single ones are unreliable; an adjustment for what the space cannot express on average; and a weak gravity towards
-//! the origin, so that the positions do not drift away together.
+//! Three refinements come from Ledlie et al. (2007):
+//!
+//! - A median filter smooths the last few round trips to each member, because single measurements are noisy.
+//! - An adjustment term corrects the average error that the space cannot represent.
+//! - A weak gravity towards the origin keeps the positions from drifting away together.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,19 +19,19 @@ use crate::coordinate::{Coordinate, DIMENSIONS, ERROR_MAX, HEIGHT_MIN, differenc
 use lictor_base::rng::Rng;
 use lictor_base::time::Duration;
 
-/// The gain of one measurement on the error (c_e of the paper).
+/// How strongly one measurement affects the error estimate (`c_e` in the paper).
 const ERROR_GAIN: f64 = 0.25;
-/// The gain of one measurement on the position (c_c of the paper).
+/// How strongly one measurement affects the position (`c_c` in the paper).
 const MOVE_GAIN: f64 = 0.25;
-/// The number of measurements in the average of the adjustment.
+/// The number of measurements that are averaged to compute the adjustment.
 const ADJUSTMENT_WINDOW: usize = 20;
-/// The number of round trips in the median of one member.
+/// The number of round trips in each member's median filter.
 const FILTER_SIZE: usize = 3;
-/// The distance from the origin, in seconds, at which gravity moves a position by a second.
+/// The scale of gravity, in seconds. At this distance from the origin, gravity moves a position by one second.
 const GRAVITY_RHO: f64 = 150.0;
-/// The least distance that can be measured, in seconds.
-const NOTHING: f64 = 1e-6;
-/// The longest round trip that is used. A longer one tells nothing about the network.
+/// The smallest distance that counts as nonzero, in seconds.
+const MIN_DISTANCE: f64 = 1e-6;
+/// The maximum round-trip time to accept as a measurement. Longer round trips do not reflect network latency.
 const LONGEST_ROUND_TRIP: Duration = Duration::from_secs(10);
 
 impl Coordinate {
@@ -36,45 +39,46 @@ impl Coordinate {
     pub(super) fn push(&mut self, force: f64, other: &Self, rng: &mut Rng) {
         let gap = difference(&self.vector, &other.vector);
         let far = length(&gap);
-        // Two members at the same position must part in some direction.
-        let direction = if far > NOTHING { gap.map(|value| value / far) } else { random_direction(rng) };
+        // If both members are at the same position, move in a random direction.
+        let direction = if far > MIN_DISTANCE { gap.map(|value| value / far) } else { random_direction(rng) };
         for (value, towards) in self.vector.iter_mut().zip(direction) {
             *value += towards * force;
         }
-        if far > NOTHING {
+        if far > MIN_DISTANCE {
             self.height = ((self.height + other.height) * force / far + self.height).max(HEIGHT_MIN);
         }
     }
 }
 
-/// A member's own coordinate, and the measurements behind it.
+/// The local member's coordinate and the measurements it is based on.
 #[derive(Clone, Debug, Default)]
 pub struct Vivaldi {
     coordinate: Coordinate,
-    /// The last round trips with each member, in seconds.
+    /// The most recent round-trip times to each member, in seconds.
     filters: BTreeMap<Name, VecDeque<f64>>,
-    /// The errors of the last distances, in seconds.
+    /// The errors of the most recent distance estimates, in seconds.
     samples: VecDeque<f64>,
 }
 
 impl Vivaldi {
-    /// Returns our own coordinate.
+    /// Returns the local member's coordinate.
     #[must_use]
     pub const fn coordinate(&self) -> &Coordinate {
         &self.coordinate
     }
 
-    /// Moves our coordinate after a member at `other` answered within `round_trip`.
+    /// Updates the local coordinate with a measured round-trip time. `name` is the member that answered, and `other` is
+    /// that member's coordinate.
     pub fn learn(&mut self, name: &Name, other: &Coordinate, round_trip: Duration, rng: &mut Rng) {
         if round_trip > LONGEST_ROUND_TRIP || !other.is_valid() {
             return;
         }
-        let round_trip = self.median(name, round_trip.as_secs_f64()).max(NOTHING);
+        let round_trip = self.median(name, round_trip.as_secs_f64()).max(MIN_DISTANCE);
         self.spring(other, round_trip, rng);
         self.adjust(other, round_trip);
-        self.fall(rng);
+        self.apply_gravity(rng);
         if !self.coordinate.is_valid() {
-            // Others may claim to be anywhere. Start over instead of keeping an invalid position.
+            // Remote coordinates are untrusted and can make the position invalid. Reset it in that case.
             self.coordinate = Coordinate::default();
             self.samples.clear();
         }
@@ -99,7 +103,7 @@ impl Vivaldi {
     fn spring(&mut self, other: &Coordinate, round_trip: f64, rng: &mut Rng) {
         let expected = self.coordinate.adjusted_distance(other);
         let wrong_by = (expected - round_trip).abs() / round_trip;
-        let weight = self.coordinate.error / (self.coordinate.error + other.error.max(0.0)).max(NOTHING);
+        let weight = self.coordinate.error / (self.coordinate.error + other.error.max(0.0)).max(MIN_DISTANCE);
         let gain = ERROR_GAIN * weight;
         self.coordinate.error = (gain * wrong_by + self.coordinate.error * (1.0 - gain)).min(ERROR_MAX);
         self.coordinate.push(MOVE_GAIN * weight * (round_trip - expected), other, rng);
@@ -110,11 +114,11 @@ impl Vivaldi {
         if self.samples.len() > ADJUSTMENT_WINDOW {
             self.samples.pop_front();
         }
-        // Half of the average, because both ends adjust.
+        // Use half of the average, because both ends apply their adjustment.
         self.coordinate.adjustment = self.samples.iter().sum::<f64>() / (2.0 * ADJUSTMENT_WINDOW as f64);
     }
 
-    fn fall(&mut self, rng: &mut Rng) {
+    fn apply_gravity(&mut self, rng: &mut Rng) {
         let origin = Coordinate::default();
         let far = origin.adjusted_distance(&self.coordinate) / GRAVITY_RHO;
         self.coordinate.push(-far * far, &origin, rng);
@@ -124,7 +128,7 @@ impl Vivaldi {
 fn random_direction(rng: &mut Rng) -> [f64; DIMENSIONS] {
     let drawn: [f64; DIMENSIONS] = std::array::from_fn(|_| rng.below(1 << 32) as f64 / f64::from(1 << 30) / 4.0 - 0.5);
     let far = length(&drawn);
-    if far > NOTHING {
+    if far > MIN_DISTANCE {
         return drawn.map(|value| value / far);
     }
     std::array::from_fn(|at| if at == 0 { 1.0 } else { 0.0 })
@@ -177,8 +181,8 @@ mod tests {
             let spike = if round % 3 == 1 { 5000 } else { 12 };
             jolted.learn(&name, &other, Duration::from_millis(spike), &mut steps);
         }
-        // When the very first spike arrives, the filter holds only one other round trip. So that spike alone has an
-        // effect, which fades.
+        // When the first spike arrives, the filter holds only one other round trip and cannot suppress the spike. Its
+        // effect fades over time.
         let apart = distance(&jolted.coordinate, &other).abs_diff(distance(&calm.coordinate, &other));
         assert!(apart < Duration::from_millis(40), "{apart:?}");
     }

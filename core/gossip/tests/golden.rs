@@ -1,6 +1,8 @@
-//! Gossip as a whole: the scripts in `testdata`, each of which opens with the claim that it proves, and pools of
-//! machines on a network in memory that must agree whatever fails. `UPDATE_GOLDENFILES=1 cargo test -p lictor-gossip
-//! --test golden` rewrites the expected output; read the difference before you commit it.
+//! Integration tests for gossip. Each golden script in `testdata` starts by stating the property that it demonstrates.
+//! The other tests run pools on an in-memory network and check that the members converge despite faults.
+//!
+//! To regenerate the expected output, run `UPDATE_GOLDENFILES=1 cargo test -p lictor-gossip --test golden`. Review the
+//! diff before you commit it.
 
 mod cases;
 mod pool;
@@ -53,11 +55,11 @@ impl Runner for Script {
         let word = |at: usize| words.get(at).map(String::as_str).ok_or("a word is missing");
         let pool = &mut self.pool;
         match command.name.as_str() {
-            // pool nodes=N: creates a pool of n1 … nN that know each other.
+            // pool nodes=N: creates a pool of the nodes n1 to nN, which all know each other.
             "pool" => *pool = Pool::joined(1, number.ok_or("nodes=N is missing")?),
-            // run MS: lets time pass.
+            // run MS: advances time by MS milliseconds.
             "run" => pool.run(Duration::from_millis(word(0)?.parse()?)),
-            // trace: prints messages from now on, except pings, acks and full states.
+            // trace: prints all further messages, except pings, acks and push/pull messages.
             "trace" => pool.traced = true,
             // suspect NODE TARGET from=ACCUSER [inc=N]: sends NODE the claim that ACCUSER suspects TARGET.
             "suspect" => {
@@ -65,14 +67,14 @@ impl Runner for Script {
                 let from = Name::from(from.ok_or("from=ACCUSER is missing")?.as_str());
                 pool.inject(word(0)?, &Message::Suspect { name, incarnation, from });
             }
-            // claim NODE NAME at=N [inc=N]: sends NODE the claim that NAME is at another address.
+            // claim NODE NAME at=N [inc=N]: sends NODE the claim that NAME is alive at address number N.
             "claim" => {
                 let (name, incarnation) = (Name::from(word(1)?), Incarnation(incarnation));
                 let profile = Profile { address: address(elsewhere.ok_or("at=N is missing")?), tags: Arc::default() };
                 pool.inject(word(0)?, &Message::Alive { name, incarnation, profile });
             }
-            // start NODE [at=N] [restored=yes] [id=ID] [name=NAME]: starts a node, at its address or another, with or
-            // without its old clocks and an ID, under its own name or another's.
+            // start NODE [at=N] [restored=yes] [id=ID] [name=NAME]: starts a node. The options override its address,
+            // restore its saved clocks, set its ID, and override its member name.
             "start" => {
                 let machine = word(0)?;
                 let own: usize = machine.trim_start_matches('n').parse().unwrap_or(99);
@@ -80,9 +82,9 @@ impl Runner for Script {
                 pool.start_as(machine, name, id.as_deref(), address(elsewhere.unwrap_or(own)), restored);
             }
             "kill" => words.iter().for_each(|name| pool.kill(name)),
-            // deaf NODE...: lets only streams reach these nodes.
+            // deaf NODE...: drops all datagrams to these nodes. Streams still reach them.
             "deaf" => pool.deaf.extend(words.clone()),
-            // separate NODE NODE: cuts the link between two nodes; reunite: restores all links.
+            // separate NODE NODE: cuts the link between two nodes. `reunite` restores all links.
             "separate" => drop(pool.separate.insert((word(0)?.to_owned(), word(1)?.to_owned()))),
             "reunite" => pool.separate.clear(),
             "join" => pool.join(word(0)?, word(1)?),
@@ -91,7 +93,7 @@ impl Runner for Script {
                 let name = word(1)?.to_owned();
                 assert!(pool.with(word(0)?, |gossip, now| gossip.force_leave(now, &name, false)));
             }
-            // tags NODE VALUE: changes the node's role.
+            // tags NODE VALUE: sets the node's `role` tag.
             "tags" => {
                 let tags = Tags::from([("role".to_owned(), word(1)?.to_owned())]);
                 pool.with(word(0)?, |gossip, now| gossip.set_tags(now, tags))?;
@@ -137,7 +139,7 @@ fn views_converge_on_a_bad_network() {
             pool.start(&format!("n{n}"), address(n), false);
         }
         for n in 2..=count {
-            // Each joins the one before it: a chain.
+            // Each node joins the previous node, forming a chain.
             pool.join(&format!("n{n}"), &format!("n{}", n - 1));
         }
         pool.run_until(seconds(60), Pool::agree);
@@ -166,9 +168,9 @@ fn dead_member_is_detected_within_serfs_bounds() {
         let mut pool = Pool::joined(seed, count);
         pool.clear_events();
         pool.kill("n2");
-        // Each probes all others within two rounds, so somebody probes the dead one within a few intervals. Then a
-        // suspicion lasts for its least time or, if hardly anybody confirms it, for its greatest. And the claim must
-        // spread.
+        // Every member probes all others within two rounds, so the dead member is probed within a few intervals. The
+        // suspicion then lasts between its minimum and maximum timeout, depending on confirmations. Finally, the claim
+        // needs time to spread.
         let (least, most) = pool.options.suspicion_bounds(count);
         let bound = seconds(4 + 2 * count.min(8) as u64) + if count < 4 { least } else { most } + seconds(2);
         let took = pool.run_until(bound, |pool| pool.all_see("n2", Status::Failed));
@@ -180,7 +182,7 @@ fn dead_member_is_detected_within_serfs_bounds() {
 }
 
 #[test]
-fn lost_datagrams_fail_nobody() {
+fn datagram_loss_causes_no_failures() {
     let mut pool = Pool::joined(7, 20);
     pool.loss_percent = 20;
     pool.run(seconds(300));
@@ -220,7 +222,7 @@ fn partition_heals() {
 }
 
 #[test]
-fn events_reach_all_exactly_once() {
+fn events_reach_all_members_exactly_once() {
     for (seed, count, loss) in [(1, 3, 0), (2, 20, 10), (3, 60, 5)] {
         let mut pool = Pool::joined(seed, count);
         pool.loss_percent = loss;
@@ -268,8 +270,8 @@ fn stalled_member_causes_no_failures() {
     assert!(pool.agree());
 }
 
-/// Counts how often a healthy machine was declared dead while the packets of a few of 24 were held up for seconds, over
-/// and over: the anomaly of the Lifeguard paper (section V-C).
+/// Counts how often a healthy member is declared dead. During the run, 4 of the 24 members repeatedly have their
+/// packets delayed by several seconds. This is the anomaly from the Lifeguard paper (section V-C).
 fn false_positives(options: &Options) -> usize {
     let mut pool = Pool::new(17);
     pool.options = options.clone();
@@ -318,7 +320,8 @@ fn removed_members_stay_removed() {
     pool.run(seconds(30));
     pool.kill("n6");
     assert!(pool.all_see("n5", Status::Failed) && pool.all_see("n6", Status::Left), "{}", pool.views());
-    // A machine that joins later learns who is missing, and removes them when the others do.
+    // A node that joins later learns about the failed and departed members, and removes them at the same time as the
+    // other nodes.
     pool.start("n7", address(7), false);
     pool.join("n7", "n2");
     pool.run(seconds(5));
@@ -357,7 +360,7 @@ fn join_of_an_unreachable_address_fails() {
     pool.run(seconds(1));
     let reason = JoinError::Unreachable("connection refused".to_owned());
     assert_eq!(pool.count(|event| *event == Event::JoinFailed { address: nobody, reason: reason.clone() }), 1);
-    // Where no connection is refused, only a timeout tells.
+    // A partition does not refuse the connection, so the join fails only by timeout.
     pool.partition(&["n2".to_owned()]);
     pool.join("n1", "n2");
     pool.run(seconds(11));
@@ -381,7 +384,7 @@ fn foreign_packets_are_dropped_and_counted() {
 }
 
 #[test]
-fn too_large_event_is_refused_with_its_size() {
+fn oversized_event_is_rejected_with_its_size() {
     let mut pool = Pool::joined(15, 1);
     let event = UserEvent { id: Uuid::nil(), name: "big".to_owned(), payload: vec![0; 510].into() };
     let error = pool.with("n1", |gossip, now| gossip.fire(now, event)).unwrap_err();
@@ -389,14 +392,14 @@ fn too_large_event_is_refused_with_its_size() {
     assert_eq!(pool.machines["n1"].gossip.as_ref().unwrap().event_clock(), LamportTime(0));
 }
 
-/// Returns a machine with little room for members.
+/// Returns a gossip instance with a low member limit.
 fn small_machine() -> Gossip {
     let me = Identity { name: "n1".to_owned(), address: address(1), tags: Tags::new() };
     let options = Options { max_members: 7, ..Options::default() };
     Gossip::new(options, me, Rng::seeded(1), Instant::ZERO).unwrap()
 }
 
-/// Returns real packets of all kinds, as a pool exchanges them.
+/// Returns valid packets of all kinds, captured from a running pool.
 fn real_packets() -> Vec<Vec<u8>> {
     let mut pool = Pool::new(21);
     let mut packets: Vec<Vec<u8>> = Vec::new();
@@ -406,7 +409,7 @@ fn real_packets() -> Vec<Vec<u8>> {
     for n in 2..=5 {
         pool.join(&format!("n{n}"), "n1");
     }
-    // From the start, because members are announced and full states exchanged then.
+    // Capture from the start, when members are announced and full states are exchanged.
     for millis in 0..25_000 {
         if millis == 5_000 {
             pool.fire("n2", "deploy");
@@ -438,7 +441,7 @@ fn million_random_and_mutated_packets_never_panic() {
         if rng.one_in(20) {
             bytes = (0..rng.below(100)).map(|_| rng.below(256) as u8).collect();
         } else if rng.below(10) < 9 && bytes.len() > packet::HEADER_BYTES {
-            // Most get a correct checksum, because damage that it detects goes no further.
+            // Fix the checksum of most packets. Otherwise the mutations would never reach the message decoder.
             let sum = crc32c::crc32c(&bytes[packet::HEADER_BYTES..]);
             bytes[10..14].copy_from_slice(&sum.to_le_bytes());
         }
@@ -484,7 +487,8 @@ fn members_agree_after_loss_partition_death_and_return() {
         pool.run(seconds(20));
         pool.partition(&[]);
         pool.run_until(seconds(400), Pool::agree);
-        // With its clocks it also receives the event that it missed, or had received before it died: once.
+        // With its clocks restored, the restarted node delivers the event exactly once, either before the crash or
+        // after the restart.
         pool.start(&victim, address(count), true);
         pool.join(&victim, "n1");
         pool.run_until(seconds(120), Pool::agree);

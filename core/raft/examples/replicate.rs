@@ -1,12 +1,14 @@
-//! Three servers in memory elect a leader and replicate two commands. Run it with
-//! `cargo run -p lictor-raft --example replicate`: it prints the same every time, as all randomness comes from seeds.
+//! Three in-memory servers elect a leader and replicate two commands.
+//!
+//! Run the example with `cargo run -p lictor-raft --example replicate`. The output is always the same, because all
+//! randomness is seeded.
 
 use lictor_base::id::{PeerId, WriteSeq};
 use lictor_base::rng::Rng;
 use lictor_base::time::Instant;
 use lictor_raft::{Configuration, Entry, HardState, InitialState, Options, Payload, Raft};
 
-/// A server with its disk. A real one would sync a file where this one fills a vector.
+/// A server and its in-memory disk. A real server would write and sync a file instead.
 struct Server {
     raft: Raft,
     disk: (HardState, Vec<Entry>),
@@ -23,7 +25,7 @@ impl Server {
         Self { raft, disk: (hard_state, Vec::new()), seq: last_seq }
     }
 
-    /// Closes batches until there is nothing left to apply or to write.
+    /// Processes batches until nothing is left to apply or write.
     fn flush(&mut self, id: PeerId, now: Instant) {
         loop {
             while let Some(entry) = self.raft.poll_committed() {
@@ -49,7 +51,7 @@ fn main() {
     let mut servers = ids.map(|id| Server::new(id, members.clone()));
     let mut commands = ["x = 1", "x = 2"].into_iter();
     for _ in 0..8 {
-        // The clock jumps to the next timeout of any server, …
+        // Advance the clock to the earliest timeout of any server.
         let now = servers.iter().filter_map(|server| server.raft.poll_timeout()).min().expect("a timeout is due");
         for (id, server) in ids.iter().zip(&mut servers) {
             server.raft.handle_timeout(now);
@@ -60,7 +62,7 @@ fn main() {
             }
             server.flush(*id, now);
         }
-        // … and the network delivers all messages before the next one.
+        // Deliver all messages before the next timeout.
         while let Some((from, (to, message))) =
             ids.iter().zip(&mut servers).find_map(|(id, server)| Some((*id, server.raft.poll_message()?)))
         {

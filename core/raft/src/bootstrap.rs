@@ -1,7 +1,7 @@
-//! Cluster bootstrap: the first entry of a new log.
+//! Cluster bootstrap, which writes the first entry of a new log.
 //!
-//! All servers that bootstrap the same cluster write the same first entry, which names its members.
-//! [`InitialState::bootstrap`](crate::InitialState::bootstrap) does so at the start, [`Raft::bootstrap`] at any time
+//! All servers that bootstrap a cluster write the same first entry, which lists the members. Use
+//! [`InitialState::bootstrap`](crate::InitialState::bootstrap) to bootstrap at startup, or [`Raft::bootstrap`] to do so
 //! later.
 
 use super::log::{Entry, Payload, Position};
@@ -10,7 +10,7 @@ use lictor_base::id::{Index, Term};
 use lictor_base::time::Instant;
 
 impl Raft {
-    /// Returns whether this server has no trace of any cluster: no entry, no term, no leader.
+    /// Returns whether this server has never been part of a cluster: it has no entries, term, leader or configuration.
     #[must_use]
     pub fn is_blank(&self) -> bool {
         self.log.last() == Position::START
@@ -19,11 +19,12 @@ impl Raft {
             && self.membership.latest().servers.is_empty()
     }
 
-    /// Bootstraps a cluster of these members, of which this server is one, and makes an election due at once. Returns
-    /// whether it did: only a server that [is blank](Self::is_blank) can.
+    /// Bootstraps a cluster with the given members and schedules an immediate election. This server must be
+    /// [blank](Self::is_blank), and must be a voter in `configuration`. Otherwise the method does nothing and returns
+    /// `false`.
     ///
-    /// The caller ensures that none of the members belongs, or ever comes to belong, to a cluster that was bootstrapped
-    /// otherwise.
+    /// The caller must ensure that no member ever belongs to another cluster, meaning one that was bootstrapped with a
+    /// different configuration.
     pub fn bootstrap(&mut self, now: Instant, configuration: Configuration) -> bool {
         if !self.is_blank() || !configuration.is_voter(self.id) {
             return false;
@@ -34,8 +35,7 @@ impl Raft {
         true
     }
 
-    /// Writes the first entry. All servers that bootstrap the cluster write the same one, so it is as good as
-    /// committed.
+    /// Appends the first entry. All bootstrapping servers append the same entry, so it is effectively committed.
     pub(super) fn append_bootstrap_entry(&mut self, configuration: Configuration) {
         self.log.push(Entry { index: Index(1), term: Term(1), payload: Payload::Configuration(configuration) });
         self.term = Term(1);
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn server_that_knows_a_cluster_does_not_bootstrap() {
+    fn server_that_has_heard_from_a_leader_does_not_bootstrap() {
         let mut raft = blank(1);
         let heartbeat = MessageKind::Heartbeat { commit: Index(0), round: lictor_base::id::Round(1) };
         raft.handle_message(Instant::ZERO, PeerId::numbered(2), Message { term: Term(3), kind: heartbeat });

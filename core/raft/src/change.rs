@@ -1,9 +1,11 @@
-//! Membership changes, by one vote at a time (thesis 4.1).
+//! Membership changes, one voter at a time (thesis 4.1).
 //!
-//! Any majority of a configuration shares a server with any majority of one that differs by a single vote. A change can
-//! therefore take effect as soon as it is in a log, under two rules. A change waits until the one before it is
-//! committed. And a new leader waits until an entry of its own term is committed: otherwise two leaders could each
-//! build on a change that the other does not know of, and their majorities could have no server in common.
+//! If two configurations differ by a single voter, their majorities always overlap. A change can therefore take effect
+//! as soon as it is appended to a log, provided that two rules hold:
+//!
+//! - A change must wait until the previous change is committed.
+//! - A new leader must first commit an entry from its own term. Otherwise two leaders could each build on a change that
+//!   the other has not seen, and their majorities might not overlap.
 //!
 //! [`Raft::change_members`] proposes a change.
 
@@ -17,19 +19,19 @@ use super::progress::Progress;
 use super::{Raft, Role};
 use lictor_base::id::PeerId;
 
-/// A change of the members.
+/// A membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Adds a server, without a vote.
+    /// Adds a server as a non-voter.
     Add {
         /// The server's identifier.
         id: PeerId,
         /// The server's address.
         address: SocketAddr,
     },
-    /// Gives a member a vote.
+    /// Promotes a non-voter to a voter.
     Promote(PeerId),
-    /// Removes a member, with a vote or without.
+    /// Removes a voter or non-voter.
     Remove(PeerId),
     /// Changes a member's address.
     Move {
@@ -40,28 +42,29 @@ pub enum Change {
     },
 }
 
-/// The reason why a change was refused.
+/// The reason why a membership change was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeError {
-    /// This server does not lead, or is transferring leadership.
+    /// This server is not the leader, or is transferring leadership.
     NotLeader,
-    /// The change before is not committed, or no entry of this leader's term is. A later attempt may succeed.
+    /// The previous change is not yet committed, or the leader has not yet committed an entry in its term. A retry may
+    /// succeed.
     TooSoon,
-    /// The configuration already says so.
+    /// The change is already reflected in the configuration.
     Unchanged,
-    /// There is no such member.
+    /// The server is not a member.
     Unknown,
-    /// Another member has this address.
+    /// Another member already has the address.
     AddressTaken,
-    /// The cluster would have no voter left.
+    /// The change would leave the cluster without voters.
     LastVoter,
 }
 
 impl Raft {
-    /// Appends an entry that changes the members, and returns its position. The change is in force at once.
+    /// Appends a membership change to the log and returns its position. The change takes effect immediately.
     ///
     /// # Errors
-    /// If the change is not possible, or not yet. Nothing has changed then.
+    /// Fails without any effect if the change is invalid or cannot be made yet.
     pub fn change_members(&mut self, change: Change) -> Result<Position, ChangeError> {
         let Role::Leader(leader) = &self.role else { return Err(ChangeError::NotLeader) };
         if leader.transfer.is_some() {
@@ -77,8 +80,8 @@ impl Raft {
         Ok(position)
     }
 
-    /// Begins to track the progress of new members. Removed ones are still tracked until they have the entry that
-    /// removes them.
+    /// Starts tracking the progress of new members. A removed member stays tracked until it has received the log entry
+    /// that removes it.
     fn track_new_members(&mut self) {
         let members = Arc::clone(self.membership.latest());
         let last = self.log.last().index;
@@ -88,8 +91,8 @@ impl Raft {
         }
     }
 
-    /// Completes a membership change whose entry is committed: drops removed peers, and steps down if this leader is
-    /// one of them (thesis 4.2.2).
+    /// Completes a membership change once its entry is committed. Drops the removed peers, and steps down if this
+    /// leader was removed (thesis 4.2.2).
     pub(super) fn finish_membership_change(&mut self) {
         if self.membership.latest_index() > self.log.commit() {
             return;
@@ -100,8 +103,9 @@ impl Raft {
         }
     }
 
-    /// Stops replicating to removed servers once they have the entry that removes them, so that they need not ask for
-    /// votes; or once they are silent for an election timeout.
+    /// Stops replicating to removed servers. Replication continues until a server has received the log entry that
+    /// removes it, because that entry keeps the server from starting elections. The leader gives up earlier if the
+    /// server has been silent for an election timeout.
     pub(super) fn drop_removed_peers(&mut self) {
         let (latest, commit) = (self.membership.latest_index(), self.log.commit());
         if latest > commit {
@@ -116,7 +120,7 @@ impl Raft {
             }
             let has_removal = progress.matched() >= latest;
             if has_removal {
-                // Tells it that its removal is committed. It gets no other message.
+                // This final heartbeat informs the server that its removal is committed.
                 let kind = MessageKind::Heartbeat { commit: commit.min(progress.matched()), round };
                 self.outbox.push_back((*id, Message { term: self.term, kind }));
             }
@@ -127,7 +131,7 @@ impl Raft {
     }
 }
 
-/// Returns the configuration after a change.
+/// Returns the configuration that results from applying `change` to `members`.
 fn changed(members: &Configuration, change: Change) -> Result<Configuration, ChangeError> {
     let mut after = members.clone();
     let is_taken =
@@ -161,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn change_is_refused_unless_it_moves_one_vote() {
+    fn invalid_or_redundant_changes_are_rejected() {
         let [one, two, three] = [1, 2, 3].map(PeerId::numbered);
         let lone = Configuration::new([(one, address(1))]);
         assert_eq!(changed(&lone, Change::Remove(one)), Err(ChangeError::LastVoter));

@@ -1,4 +1,4 @@
-//! The members of a cluster, as an entry of the log names them.
+//! The cluster configuration: the set of members, as stored in a log entry.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,15 +11,15 @@ use lictor_base::id::PeerId;
 /// A member of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Server {
-    /// The address for raft's messages.
+    /// The address at which the server receives raft messages.
     pub address: SocketAddr,
-    /// Whether its vote and its disk count. A member without a vote receives the log all the same, so that it can catch
-    /// up before anything depends on it (thesis 4.2.1).
+    /// Whether the server counts towards quorums. A non-voter still receives the log, so that it can catch up before
+    /// the cluster depends on it (thesis 4.2.1).
     pub voter: bool,
 }
 
-/// The members of a cluster. Two configurations that follow each other in a log differ by at most one vote, so that any
-/// majority of the one shares a server with any majority of the other (thesis 4.1).
+/// The members of a cluster. Consecutive configurations in a log differ by at most one voter, so their majorities
+/// always overlap (thesis 4.1).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configuration {
     /// The members, by identifier.
@@ -33,7 +33,7 @@ impl Configuration {
         Self { servers: voters.into_iter().map(voter).collect() }
     }
 
-    /// Returns the members whose votes and disks count.
+    /// Returns the IDs of the voters.
     pub fn voters(&self) -> impl Iterator<Item = PeerId> + '_ {
         self.servers.iter().filter(|(_, server)| server.voter).map(|(id, _)| *id)
     }
@@ -44,13 +44,13 @@ impl Configuration {
         self.voters().count()
     }
 
-    /// Returns whether `id` has a vote.
+    /// Returns whether `id` is a voter.
     #[must_use]
     pub fn is_voter(&self, id: PeerId) -> bool {
         self.servers.get(&id).is_some_and(|server| server.voter)
     }
 
-    /// Returns whether `id` belongs to the cluster, with a vote or without.
+    /// Returns whether `id` is a member, either as a voter or as a non-voter.
     #[must_use]
     pub fn is_member(&self, id: PeerId) -> bool {
         self.servers.contains_key(&id)
@@ -62,7 +62,7 @@ impl Configuration {
         self.servers.get(&id).map(|server| server.address)
     }
 
-    /// Returns every member but `me`.
+    /// Returns the IDs of all members except `me`.
     pub fn others(&self, me: PeerId) -> impl Iterator<Item = PeerId> + '_ {
         self.servers.keys().copied().filter(move |id| *id != me)
     }

@@ -1,13 +1,14 @@
 //! Elections: terms, pre-votes, votes, leader stickiness and check-quorum.
 //!
-//! - A follower that misses its leader asks for **pre-votes** first, and begins a term only if a majority would elect
-//!   it (thesis 9.6).
-//! - A server **votes** once a term, for a candidate whose log is at least as up to date as its own (thesis 3.6.1). The
-//!   vote leaves once it is durable.
-//! - A server that heard from a leader less than an election timeout ago **votes for nobody else** (leader stickiness,
-//!   thesis 4.2.3). The leader's lease rests on this vote block, so a restarted server observes it, too, and so does a
-//!   leader that has stepped down.
-//! - A leader without answers from a majority **steps down** after an election timeout (check-quorum, thesis 6.2).
+//! - A follower that loses contact with its leader first requests **pre-votes**. It starts a new term only if a
+//!   majority would elect it (thesis 9.6).
+//! - A server **votes** once per term, and only for a candidate whose log is at least as up to date as its own (thesis
+//!   3.6.1). The vote is sent only after it is durable.
+//! - A server **ignores vote requests** for one election timeout after it last heard from a leader (leader stickiness,
+//!   thesis 4.2.3). The leader's lease depends on this *vote block*, so it also applies after a restart and to a leader
+//!   that has stepped down.
+//! - A leader **steps down** if it receives no replies from a majority for one election timeout (check-quorum, thesis
+//!   6.2).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,17 +23,19 @@ use lictor_base::id::{PeerId, Term};
 use lictor_base::time::Instant;
 
 impl Raft {
-    /// Compares a message's term with ours, and joins a higher one. Returns whether the message still counts.
+    /// Compares a message's term with the current term, and adopts it if it is higher. Returns whether the message
+    /// should be processed.
     pub(super) fn accept_term(&mut self, from: PeerId, message: &Message) -> bool {
         if !self.follows_term(message.term) {
             return false;
         }
         match &message.kind {
-            // A pre-vote names a term that nobody has begun, and so does the answer that grants it.
+            // A pre-vote request carries a future term, and so does a reply that grants the pre-vote. That term must
+            // not be adopted.
             MessageKind::PreVote { .. } | MessageKind::PreVoteReply { granted: true } => return true,
-            // While votes are blocked, a candidate's term is not even looked at: a server that was cut off must not
-            // disturb the others (thesis 4.2.3, 6.4.1). If the leader itself asked the candidate to take over, it has
-            // given up the lease that the block protects.
+            // While votes are blocked, ignore even the candidate's term, so that a server returning from a partition
+            // cannot disrupt the cluster (thesis 4.2.3, 6.4.1). Leadership transfers are exempt: the block protects the
+            // leader's lease, and a transferring leader has given up its lease.
             MessageKind::Vote { transfer: false, .. } if self.is_vote_blocked() => {
                 lictor_base::reached!("a candidate is ignored because the leader may hold a lease");
                 return false;
@@ -49,7 +52,7 @@ impl Raft {
         }
         if message.term < self.term {
             match message.kind {
-                // Tell an outdated leader or candidate the current term.
+                // Reply with the current term, so that the stale leader or candidate steps down.
                 MessageKind::Append { .. } | MessageKind::Heartbeat { .. } => {
                     self.send(from, MessageKind::HeartbeatReply { round: lictor_base::id::Round(0), hampered: false });
                 }
@@ -61,30 +64,31 @@ impl Raft {
         true
     }
 
-    /// Returns whether a term is followed. Nobody could lead after one near the highest number that there is.
+    /// Returns whether `term` is plausible enough to adopt. Adopting a term close to `u64::MAX` would leave no terms
+    /// for future elections.
     #[must_use]
     pub fn follows_term(&self, term: Term) -> bool {
         term.0 <= bounds::highest(self.term.0, 1)
     }
 
-    /// Returns whether a peer may be replying to us. We ask only members, and those that we are removing.
+    /// Returns whether this server may have sent a request to `peer`. Requests go only to members and to servers that
+    /// are being removed.
     fn may_have_asked(&self, peer: PeerId) -> bool {
-        let is_followed = matches!(&self.role, Role::Leader(leader) if leader.progress.contains_key(&peer));
-        is_followed || self.membership.latest().is_member(peer)
+        let is_tracked = matches!(&self.role, Role::Leader(leader) if leader.progress.contains_key(&peer));
+        is_tracked || self.membership.latest().is_member(peer)
     }
 
-    /// Returns whether the last known leader may still hold its lease. Until it has expired, this server votes for
-    /// nobody.
+    /// Returns whether this server must ignore vote requests because the last known leader may still hold its lease.
     fn is_vote_blocked(&self) -> bool {
         match &self.role {
-            // We are part of our own lease's quorum.
+            // The leader is part of the quorum that grants its lease.
             Role::Leader(leader) => self.now < leader.rounds.lease_start() + self.config.election_timeout,
             _ => self.now < self.votes_blocked_until,
         }
     }
 
-    /// Follows a leader of our term that sent a message. Returns whether the message counts: a term has one leader, and
-    /// messages of a second one are ignored.
+    /// Records a message from `leader` in the current term, and makes this server a follower of `leader`. Returns
+    /// `false` if a different leader is already known for this term. The caller must then ignore the message.
     pub(super) fn accept_leader(&mut self, leader: PeerId) -> bool {
         if self.leader.is_some_and(|known| known != leader) {
             return false;
@@ -106,7 +110,7 @@ impl Raft {
         }
     }
 
-    /// Draws a new election deadline (thesis 3.4).
+    /// Resets the election deadline to a randomized timeout (thesis 3.4).
     pub(super) fn arm_election(&mut self) {
         let timeout = self.config.election_timeout;
         self.election_deadline = self.now + self.rng.duration(timeout, timeout + self.config.election_spread);
@@ -118,17 +122,17 @@ impl Raft {
         if term > self.term {
             self.term = term;
             self.vote = None;
-            // Transfers are counted anew in each term.
+            // Snapshot transfer numbers restart in each term, so drop the chunks of the old term.
             self.pieces.clear();
         }
         self.role = Role::Follower;
         self.set_leader(leader);
     }
 
-    /// Steps down, if this server leads.
+    /// Steps down if this server is the leader.
     fn step_down(&mut self, reason: StepDown) {
         let Role::Leader(leader) = &self.role else { return };
-        // We are part of our own lease's quorum, so its vote block binds us, too.
+        // The leader is part of the quorum that grants its lease, so the vote block also applies to it.
         self.votes_blocked_until = leader.rounds.lease_start() + self.config.election_timeout;
         self.last_contact = self.now;
         self.events.push(Event::SteppedDown { term: self.term, reason });
@@ -136,7 +140,7 @@ impl Raft {
         self.role = Role::Follower;
     }
 
-    /// Steps down because our own removal is committed, and asks the voter with the longest log to take over at once
+    /// Steps down after this leader's removal is committed, and asks the most up-to-date voter to take over immediately
     /// (thesis 4.2.2).
     pub(super) fn step_down_after_removal(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
@@ -150,8 +154,10 @@ impl Raft {
         self.set_leader(None);
     }
 
-    /// Steps down, and starts no election until the others have had time for several. For a new leader that cannot commit its
-    /// first entry because the followers have no space for the entries before it: a follower with a shorter log can.
+    /// Steps down, and starts no election for several election timeouts so that another server can win.
+    ///
+    /// Use this when a new leader cannot commit its first entry, because the followers have no disk space for the
+    /// preceding entries. Another server with a shorter log may still be able to make progress as the leader.
     pub fn step_aside(&mut self) {
         if self.is_leader() {
             self.step_down(StepDown::LogRefused);
@@ -160,7 +166,7 @@ impl Raft {
         }
     }
 
-    /// Handles an expired election deadline: asks whether an election would succeed (pre-vote, thesis 9.6).
+    /// Handles an election timeout by starting a pre-vote (thesis 9.6).
     pub(super) fn campaign(&mut self) {
         self.arm_election();
         self.set_leader(None);
@@ -176,7 +182,7 @@ impl Raft {
         self.maybe_begin_term();
     }
 
-    /// Begins a term once a majority would vote for us.
+    /// Starts a new term if a majority has granted the pre-vote.
     fn maybe_begin_term(&mut self) {
         let Role::PreCandidate { granted } = &self.role else { return };
         if self.is_majority(granted) {
@@ -184,14 +190,15 @@ impl Raft {
         }
     }
 
-    /// Returns whether these servers are a majority of the voters. Servers without a vote do not count, and we may be
-    /// one of them: we campaign, too, while our own removal is not committed (thesis 4.2.2).
+    /// Returns whether `granted` contains a majority of the voters. Non-voters are not counted. This server may itself
+    /// be a non-voter, because it still campaigns while its own removal is uncommitted (thesis 4.2.2).
     fn is_majority(&self, granted: &BTreeSet<PeerId>) -> bool {
         let members = self.membership.latest();
         granted.iter().filter(|id| members.is_voter(**id)).count() >= quorum::majority(members.voter_count())
     }
 
-    /// Begins a term and asks for votes. `transfer` tells whether the leader of the term before asked us to.
+    /// Starts a new term and requests votes. `transfer` is `true` if the previous leader asked this server to take
+    /// over.
     pub(super) fn begin_term(&mut self, transfer: bool) {
         self.term = self.term.next();
         self.pieces.clear();
@@ -200,8 +207,8 @@ impl Raft {
         self.set_leader(None);
         self.events.push(Event::Campaigning { term: self.term });
         self.arm_election();
-        // The request must wait for the disk. If it left before our term, vote and log are durable, we could crash, ask
-        // again in the same term with a shorter log, and take the answers to the first request for answers to the
+        // Send the request only once the term, vote and log are durable. Otherwise this server could crash, campaign
+        // again in the same term with a shorter log, and mistake replies to the first request for replies to the
         // second.
         let message = Message { term: self.term, kind: MessageKind::Vote { last: self.log.last(), transfer } };
         let members = Arc::clone(self.membership.latest());
@@ -212,7 +219,7 @@ impl Raft {
 
     pub(super) fn handle_pre_vote(&mut self, from: PeerId, term: Term, last: Position) {
         if term <= self.term {
-            // The candidate is behind. Our term lets it catch up.
+            // The candidate's term is stale. The reply carries the current term, so that the candidate can catch up.
             self.send(from, MessageKind::PreVoteReply { granted: false });
             return;
         }
@@ -259,7 +266,7 @@ impl Raft {
         }
     }
 
-    /// Counts our own vote once it is durable, like any other.
+    /// Counts this server's own vote. Like any other vote, it counts only once it is durable.
     pub(super) fn count_own_vote(&mut self) {
         if let Role::Candidate { granted } = &mut self.role
             && self.stable.is_vote_durable(self.term, self.id)
@@ -296,15 +303,15 @@ impl Raft {
         self.set_leader(Some(self.id));
         self.append(Payload::Noop);
         if let Some(forced) = self.membership.forced() {
-            // From here on the log names the forced members, and the operator's file is not needed any more.
+            // Record the forced configuration in the log, so that the operator's file is no longer needed.
             let forced = Configuration::clone(forced);
             self.append(Payload::Configuration(forced));
         }
         self.begin_round();
     }
 
-    /// Steps down if no majority has answered for an election timeout: this leader could not commit anything, and its
-    /// clients may find another one (thesis 6.2).
+    /// Steps down if no majority has replied within an election timeout (thesis 6.2). Such a leader cannot commit
+    /// anything, and its clients should look for a new leader.
     pub(super) fn check_quorum(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
         let heard = self.membership.latest().voters().map(|id| match leader.progress.get(&id) {
@@ -327,7 +334,7 @@ mod tests {
     use lictor_base::id::{Index, WriteSeq};
     use lictor_base::rng::Rng;
 
-    /// A pre-vote checks the same, but the vote may arrive much later. So the vote must be safe without it.
+    /// The vote handler must repeat the checks of the pre-vote, because the vote request may arrive much later.
     #[test]
     fn vote_is_refused_to_a_stale_log_and_while_blocked() {
         let voters = (1..=3).map(|n| (PeerId::numbered(n), "127.0.0.1:8300".parse().unwrap()));
@@ -376,8 +383,8 @@ mod tests {
         Entry { index: Index(index), term: Term(5), payload }
     }
 
-    /// The other one of two voters lacks the entry that removed us, and cannot win against our longer log. So we must
-    /// campaign.
+    /// This server must campaign despite its removal. The remaining voter lacks the removal entry, and cannot win an
+    /// election because its log is shorter.
     #[test]
     fn server_with_uncommitted_removal_campaigns_without_its_own_vote() {
         let log = vec![configuration_entry(1, &[1, 2]), configuration_entry(2, &[2])];
@@ -396,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn server_without_a_vote_notices_a_lost_leader() {
+    fn non_voter_detects_a_lost_leader() {
         let mut raft = member_of(vec![configuration_entry(1, &[2])], 1);
         let heartbeat = MessageKind::Heartbeat { commit: Index(1), round: lictor_base::id::Round(1) };
         raft.handle_message(Instant::ZERO, PeerId::numbered(2), Message { term: Term(5), kind: heartbeat });

@@ -1,32 +1,32 @@
-//! Events, for those who watch a server: operators, tests, checkers.
+//! The events that a server reports, for use by logs, tests and simulation checkers.
 
 use lictor_base::id::{PeerId, Term};
 
-/// A change in a server's part in the consensus. It asks the owner for nothing.
+/// A change in a server's role or known leader. Events are informational and require no action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     /// This server won an election.
     BecameLeader {
-        /// The term that it leads.
+        /// The term that this server now leads.
         term: Term,
     },
-    /// This server led, and does so no more.
+    /// This server is no longer the leader.
     SteppedDown {
-        /// The term in which it led.
+        /// The term in which this server was the leader.
         term: Term,
-        /// The reason.
+        /// Why this server stepped down.
         reason: StepDown,
     },
     /// The known leader has changed.
     LeaderChanged {
-        /// The leader; `None` while there is none.
+        /// The new leader, or `None` if no leader is known.
         leader: Option<PeerId>,
         /// The current term.
         term: Term,
     },
-    /// This server asks for votes.
+    /// This server became a candidate and is requesting votes.
     Campaigning {
-        /// The term that it would lead.
+        /// The term of the election.
         term: Term,
     },
 }
@@ -36,9 +36,9 @@ pub enum Event {
 pub enum StepDown {
     /// A message with a higher term arrived.
     HigherTerm,
-    /// No quorum answered for an election timeout (check-quorum).
+    /// A quorum did not reply within an election timeout (check-quorum).
     LostQuorum,
-    /// The leader was removed from the cluster, or lost its vote.
+    /// The leader was removed from the cluster or is no longer a voter.
     Removed,
     /// The followers cannot store the leader's log ([`Raft::step_aside`](crate::Raft::step_aside)).
     LogRefused,

@@ -45,7 +45,7 @@
 //! The crate does not access the clock, the disk, the network or the system's random number generator. The application
 //! passes in messages, timeouts and completed writes, and performs the writes and sends that [`Raft`] requests. The
 //! same inputs in the same order produce identical outputs, so a whole cluster can run inside one test, and a seed
-//! reproduces any failure. The log survives any crash from which a majority of the servers recovers.
+//! reproduces any failure. The log survives any crash, provided that a majority of the servers recovers.
 //!
 //! # The algorithm
 //!
@@ -62,18 +62,18 @@
 //! new entries only if its log contains the entry that precedes them. Otherwise the leader backs up, one term at a
 //! time, to the point where the logs match. See [`replication`] and [`progress`].
 //!
-//! **Commitment.** An entry is committed once a majority has it *on disk*, along with an entry from the leader's
-//! current term at the same or a later index. Counting replicas is not enough for entries from older terms (thesis
-//! 3.6.2), so each leader starts its term with an empty entry.
+//! **Commitment.** An entry is committed once a majority has it *on disk*. That majority must also have an entry from
+//! the leader's current term at the same or a later index. Counting replicas is not enough for entries from older terms
+//! (thesis 3.6.2), so each leader starts its term with an empty entry.
 //!
 //! **Durability.** A server sends a vote or an acknowledgement only after the corresponding state is durable. Nothing
 //! else waits for the disk: the leader writes and replicates in parallel, and one write covers a whole batch of inputs.
 //! See [`stable`].
 //!
-//! **Reads** do not go through the log. When a majority acknowledges a round of heartbeats, no other leader existed
-//! when the round began (*read index*). Voters also refuse to elect a new leader for one election timeout after they
-//! last heard from the current one (*leader stickiness*). This gives the leader a *lease*, during which it serves reads
-//! without contacting other servers. See [`read`].
+//! **Reads** do not go through the log. A majority that acknowledges a round of heartbeats proves that no other leader
+//! existed when the round began (*read index*). Voters also refuse to elect a new leader for one election timeout after
+//! they last heard from the current leader (*leader stickiness*). This gives the leader a *lease*, during which it
+//! serves reads without contacting other servers. See [`read`].
 //!
 //! **Check-quorum.** A leader steps down if it has not heard from a majority for one election timeout, so that its
 //! clients look for the new leader.
@@ -192,15 +192,15 @@ use lictor_base::time::{Duration, Instant};
 pub enum Role {
     /// Accepts entries from a leader, if there is one.
     Follower,
-    /// Asks whether the others would vote for it.
+    /// Runs a pre-vote, which asks whether the other servers would vote for this server.
     PreCandidate {
-        /// The servers that would, itself included. A set, because an answer may arrive twice.
+        /// The servers that granted the pre-vote, including this server. Using a set makes duplicate replies harmless.
         granted: BTreeSet<PeerId>,
     },
-    /// Asks for votes.
+    /// Requests votes in an election.
     Candidate {
-        /// The servers that voted for it; itself once its own vote is durable. A set, because an answer may arrive
-        /// twice.
+        /// The servers that granted their vote. This server is added once its own vote is durable. Using a set makes
+        /// duplicate replies harmless.
         granted: BTreeSet<PeerId>,
     },
     /// Leads the cluster.
@@ -214,22 +214,28 @@ pub struct Leader {
     pub progress: BTreeMap<PeerId, Progress>,
     rounds: ReadIndexRounds,
     next_heartbeat: Instant,
-    /// The index of this term's first entry, our no-op. Until it is committed we do not know what is (thesis 6.4).
+    /// The index of the no-op entry that starts this term. Until that entry is committed, the leader does not know the
+    /// true commit index (thesis 6.4).
     term_start: Index,
-    /// Bytes of the entries that are in the log but not committed.
+    /// The total size of the uncommitted entries in the log, in bytes.
     uncommitted_bytes: usize,
-    /// The number of snapshot transfers that were begun in this term.
+    /// The number of snapshot transfers started in this term.
     snapshot_transfers: u64,
     /// The leadership transfer in progress.
     transfer: Option<LeadershipTransfer>,
-    /// Set once a server was asked to take over in this term. It may still do so, so there is no lease any more.
+    /// Whether this leader has asked another server to take over in this term. That server may take over at any time,
+    /// so the lease is no longer valid.
     lease_given_up: bool,
 }
 
-/// The consensus machine of one server.
+/// The raft state machine of one server.
 ///
-/// Invariants: `term` never decreases; `vote` changes at most once a term; only a leader adds entries of its own term
-/// to the log; `leader` is the sender of this term's entries.
+/// Invariants:
+///
+/// - `term` never decreases.
+/// - `vote` changes at most once per term.
+/// - Only a leader creates entries for its own term.
+/// - `leader` is the server that sends this term's entries.
 #[derive(Clone, Debug)]
 pub struct Raft {
     id: PeerId,
@@ -243,46 +249,47 @@ pub struct Raft {
     stable: Stable,
     role: Role,
     leader: Option<PeerId>,
-    /// Whether the owner says that this server cannot do a leader's duty.
-    hampered: bool,
-    /// The time to ask for votes unless a leader is heard from. Meaningless on a leader.
+    /// Whether the application has reported that this server is unfit to lead.
+    unfit_to_lead: bool,
+    /// The election deadline. This server starts an election at this time, unless it hears from a leader first. A
+    /// leader does not use this field.
     election_deadline: Instant,
-    /// The end of the vote block: until then this server votes for nobody, because the leader that it last heard from
-    /// may hold a lease.
+    /// The end of the vote block. Until then, this server rejects vote requests, because the last known leader may
+    /// still hold a lease.
     votes_blocked_until: Instant,
-    /// The time of the last word from the leader.
+    /// The time of the last message from the leader.
     last_contact: Instant,
     outbox: VecDeque<(PeerId, Message)>,
-    /// Snapshot pieces from the leader, for the owner.
+    /// The snapshot chunks that have arrived from the leader. They stay here until the application fetches them.
     pieces: Vec<(PeerId, Piece)>,
     events: Vec<Event>,
 }
 
-/// The result of a batch: what to write, and what has happened.
+/// The result of a batch: the state to persist and the events that occurred.
 #[derive(Debug, Default)]
 pub struct Ready {
-    /// The write to start, if anything must become durable.
+    /// The write to start, or `None` if there is nothing to persist.
     pub write: Option<UnstableEntries>,
     /// The events of this batch, in order.
     pub events: Vec<Event>,
 }
 
-/// A summary of the machine's state, for statistics, checkers and tests.
+/// A summary of a server's raft state, for metrics, simulation checkers and tests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Status {
     /// The role: `follower`, `pre-candidate`, `candidate` or `leader`.
     pub role: &'static str,
     /// The current term.
     pub term: Term,
-    /// The server that it voted for in this term.
+    /// The candidate that this server voted for in the current term.
     pub vote: Option<PeerId>,
     /// The leader of this term, if known.
     pub leader: Option<PeerId>,
-    /// The commit index: everything up to here is committed.
+    /// The index of the last committed entry.
     pub commit: Index,
     /// The last applied index.
     pub applied: Index,
-    /// The end of the log.
+    /// The position of the last log entry.
     pub last: Position,
     /// The last durable index.
     pub durable: Index,
@@ -291,30 +298,30 @@ pub struct Status {
 /// The state that a server starts from.
 #[derive(Debug)]
 pub struct InitialState {
-    /// Term, vote and commit index, as the disk holds them.
+    /// The term, vote and commit index that were read from disk.
     pub hard_state: HardState,
-    /// The latest snapshot on the disk, if there is one. The owner's state machine has loaded it already.
+    /// The latest snapshot on disk, if any. The application must already have loaded it into its state machine.
     pub snapshot: Option<SnapshotMeta>,
-    /// The entries behind the snapshot, as the disk holds them.
+    /// The entries on disk that follow the snapshot.
     pub entries: Vec<Entry>,
-    /// The number of the last durable write.
+    /// The sequence number of the last durable write.
     pub last_seq: WriteSeq,
-    /// The members of a new cluster, if this server may bootstrap it. Ignored unless the server [is
+    /// The initial members, if this server may bootstrap a new cluster. Ignored unless the server [is
     /// blank](Raft::is_blank).
     pub bootstrap: Option<Configuration>,
-    /// Members that the operator forces on this server after most of the former ones are lost for good
-    /// (`raft/peers.json`).
+    /// A configuration that the operator forces on this server (`raft/peers.json`). It lets a cluster recover after a
+    /// majority of its servers is permanently lost.
     pub forced: Option<Configuration>,
 }
 
 impl Raft {
-    /// Creates a server that starts at `now`.
+    /// Creates a server from its initial state. `now` is the current time.
     #[must_use]
     pub fn new(id: PeerId, config: Options, rng: Rng, start: InitialState, now: Instant) -> Self {
         let mut hard_state = start.hard_state;
         let base = start.snapshot.as_ref().map_or(Position::START, |meta| meta.position);
         let log = Log::restored(base, start.entries, hard_state.commit);
-        // The snapshot may belong to a later term than the log on the disk knows of.
+        // The snapshot's term may be higher than the term in the stored hard state.
         hard_state.term = hard_state.term.max(log.last().term);
         if hard_state.term > start.hard_state.term {
             hard_state.vote = None;
@@ -334,8 +341,8 @@ impl Raft {
             now,
             term: hard_state.term,
             vote: hard_state.vote,
-            // Before it restarted, this server may have heard from a leader that still holds its lease. A server that
-            // never wrote anything has no such leader.
+            // Before the restart, this server may have heard from a leader that still holds a lease. A server that has
+            // never persisted a term cannot have done so, and needs no vote block.
             votes_blocked_until: if start.hard_state.term > Term(0) { now + config.election_timeout } else { now },
             config,
             log,
@@ -343,7 +350,7 @@ impl Raft {
             stable,
             role: Role::Follower,
             leader: None,
-            hampered: false,
+            unfit_to_lead: false,
             election_deadline: now,
             last_contact: now,
             outbox: VecDeque::new(),
@@ -362,12 +369,12 @@ impl Raft {
     /// Handles a message from a peer.
     pub fn handle_message(&mut self, now: Instant, from: PeerId, message: Message) {
         self.now = now;
-        // We never send messages to ourselves, so this one comes from somebody else.
+        // A server never sends messages to itself, so a message with our own ID is bogus.
         if from == self.id || !self.accept_term(from, &message) {
             return;
         }
-        // Only answers prove that our messages arrive. A peer that we hear but that does not hear us is no part of a
-        // quorum (check-quorum).
+        // Only replies prove that the peer receives our messages. A peer that can send to us but cannot hear us must
+        // not count towards check-quorum.
         let is_answer = matches!(
             message.kind,
             MessageKind::Appended { .. }
@@ -399,7 +406,7 @@ impl Raft {
         }
     }
 
-    /// Handles the passing of time: sends heartbeats, repeats lost messages, or begins an election, whichever is due.
+    /// Performs the timed actions that are due: sending heartbeats, resending lost messages, or starting an election.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.now = now;
         match &self.role {
@@ -418,19 +425,19 @@ impl Raft {
         }
     }
 
-    /// Returns when [`handle_timeout`](Self::handle_timeout) is due next; `None` if never.
+    /// Returns when [`handle_timeout`](Self::handle_timeout) should be called next, or `None` if no timeout is pending.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         match &self.role {
             Role::Leader(leader) if leader.progress.is_empty() && leader.transfer.is_none() => None,
             Role::Leader(leader) => Some(leader.next_heartbeat),
-            // A server without a vote must notice, too, that its leader is gone.
+            // A non-voter also needs the timeout, to detect that its leader is gone.
             _ if self.may_lead() || self.leader.is_some() => Some(self.election_deadline),
             _ => None,
         }
     }
 
-    /// Handles the completion of a write: `seq` and all writes before it are durable.
+    /// Handles a completed write. The write `seq` and all earlier writes must be durable.
     pub fn handle_persisted(&mut self, now: Instant, seq: WriteSeq) {
         self.now = now;
         self.stable.persisted(seq, &mut self.outbox);
@@ -441,11 +448,11 @@ impl Raft {
         }
     }
 
-    /// Appends a command to the log and returns its position; `None` if this server does not lead, or is transferring
-    /// leadership.
+    /// Appends a command to the log and returns its position. Returns `None` if this server is not the leader or is
+    /// transferring leadership.
     ///
-    /// The command's fate is known when an entry with this index is applied. If that entry's term is the same, it is
-    /// this command; otherwise the command was never executed and never will be.
+    /// The outcome is known once an entry with the returned index is applied. If that entry also has the returned term,
+    /// it contains this command. Otherwise the command was not executed and never will be.
     pub fn propose(&mut self, command: bytes::Bytes) -> Option<Position> {
         if self.is_transferring() {
             return None;
@@ -453,11 +460,11 @@ impl Raft {
         self.append(Payload::Command(command))
     }
 
-    /// Closes a batch: prepares the entries for every follower, and returns what must be written and what has happened.
-    /// If there is a write, the owner gives it the number `next_seq`.
+    /// Ends a batch. Queues append messages for the followers, and returns the batch's write and events. The write, if
+    /// there is one, has the sequence number `next_seq`.
     ///
-    /// Messages are then taken with [`poll_message`](Self::poll_message). Before this, the owner answers
-    /// [`poll_snapshot`](Self::poll_snapshot) until it returns `None`.
+    /// Before calling this method, handle the requests from [`poll_snapshot`](Self::poll_snapshot) until it returns
+    /// `None`. Afterwards, fetch the messages with [`poll_message`](Self::poll_message).
     pub fn poll_ready(&mut self, next_seq: WriteSeq) -> Ready {
         self.send_appends();
         self.maybe_transfer();
@@ -470,29 +477,29 @@ impl Raft {
         Ready { write, events: std::mem::take(&mut self.events) }
     }
 
-    /// Returns the next message to send, and its receiver.
+    /// Returns the next message to send, together with its recipient.
     pub fn poll_message(&mut self) -> Option<(PeerId, Message)> {
         self.outbox.pop_front()
     }
 
-    /// Returns the next committed entry and counts it as applied.
+    /// Returns the next committed entry and marks it as applied.
     pub fn poll_committed(&mut self) -> Option<Entry> {
         self.log.poll_committed()
     }
 
-    /// Returns the log, for the writer and for checkers.
+    /// Returns the log, from which the application reads the entries to persist.
     #[must_use]
     pub const fn log(&self) -> &Log {
         &self.log
     }
 
-    /// Returns the members in force: those that the latest configuration in the log names.
+    /// Returns the active configuration, which is the latest configuration in the log.
     #[must_use]
     pub fn members(&self) -> &Arc<Configuration> {
         self.membership.latest()
     }
 
-    /// Returns the history of configurations, as far as the log holds it.
+    /// Returns the history of the configurations that the log still contains.
     #[must_use]
     pub const fn membership(&self) -> &Membership {
         &self.membership
@@ -512,7 +519,7 @@ impl Raft {
         self.leader
     }
 
-    /// Returns whether this server leads, as far as it knows.
+    /// Returns whether this server considers itself the leader.
     #[must_use]
     pub const fn is_leader(&self) -> bool {
         matches!(self.role, Role::Leader(_))
@@ -530,19 +537,20 @@ impl Raft {
         self.now
     }
 
-    /// Returns the time of the last word from the leader; the current time on the leader itself.
+    /// Returns the time of the last message from the leader. On the leader itself, returns the current time.
     #[must_use]
     pub const fn last_contact(&self) -> Instant {
         if self.is_leader() { self.now } else { self.last_contact }
     }
 
-    /// Returns how long ago the leader was last heard from; zero on the leader itself.
+    /// Returns the time since the last message from the leader. On the leader itself, returns zero.
     #[must_use]
     pub const fn contact_age(&self, now: Instant) -> Duration {
         if self.is_leader() { Duration::ZERO } else { now.since(self.last_contact) }
     }
 
-    /// Returns the bytes of entries that this leader has appended but not yet committed; 0 on other servers.
+    /// Returns the size in bytes of the entries that this leader has appended but not yet committed. Returns 0 on other
+    /// servers.
     #[must_use]
     pub const fn uncommitted_bytes(&self) -> usize {
         match &self.role {
@@ -551,7 +559,7 @@ impl Raft {
         }
     }
 
-    /// Returns the number of the last write that is durable, as are all before it.
+    /// Returns the sequence number of the last durable write. All earlier writes are durable too.
     #[must_use]
     pub const fn persisted_seq(&self) -> WriteSeq {
         self.stable.persisted_seq()
@@ -585,7 +593,8 @@ impl Raft {
         self.membership.may_lead(self.id, self.log.commit())
     }
 
-    /// Returns whether to do now, once in `n` times, what the protocol allows at any time and hardly ever asks for.
+    /// Returns `true` with a probability of 1 in `n` if `rare_choices` is enabled. Callers use this to exercise rare
+    /// behavior that the protocol always permits.
     fn chooses_rarely(&mut self, n: u64) -> bool {
         self.config.rare_choices && self.rng.one_in(n)
     }

@@ -1,7 +1,7 @@
-//! Entries, positions, and the log in memory.
+//! Log entries, their positions, and the in-memory log.
 //!
-//! The log in memory holds every entry behind the latest compaction. Which of them are on disk is tracked apart from
-//! it, in [`stable`](crate::stable).
+//! The in-memory log holds every entry after the latest compaction point. [`stable`](crate::stable) tracks which of
+//! these entries are on disk.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -12,13 +12,13 @@ use serde::{Deserialize, Serialize};
 use super::configuration::Configuration;
 use lictor_base::id::{Index, PeerId, Term};
 
-/// The index and term of an entry. Two logs that share a position share everything before it (log matching, thesis
-/// 3.5).
+/// The index and term of an entry. If two logs contain the same position, they are identical up to that position (log
+/// matching, thesis 3.5).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
     /// The index of the entry.
     pub index: Index,
-    /// The term of the leader that created it.
+    /// The term of the leader that created the entry.
     pub term: Term,
 }
 
@@ -26,7 +26,7 @@ impl Position {
     /// The position before the first entry.
     pub const START: Self = Self { index: Index(0), term: Term(0) };
 
-    /// Returns whether a log that ends here has every entry that a log that ends at `other` may have committed (thesis
+    /// Returns whether a log that ends at `self` is at least as up to date as a log that ends at `other` (thesis
     /// 3.6.1).
     #[must_use]
     pub fn is_up_to_date_with(self, other: Self) -> bool {
@@ -40,28 +40,28 @@ impl fmt::Display for Position {
     }
 }
 
-/// The most bytes that an entry takes in addition to its command.
+/// An upper bound for the size of an entry without its command, in bytes.
 const ENTRY_OVERHEAD: usize = 32;
 
-/// An entry of the log.
+/// A log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Its place in the log.
+    /// The entry's index in the log.
     pub index: Index,
-    /// The term of the leader that created it.
+    /// The term of the leader that created the entry.
     pub term: Term,
-    /// The content.
+    /// The entry's contents.
     pub payload: Payload,
 }
 
 impl Entry {
-    /// Returns its index and term.
+    /// Returns the entry's index and term.
     #[must_use]
     pub fn position(&self) -> Position {
         Position { index: self.index, term: self.term }
     }
 
-    /// Returns roughly how many bytes it takes on disk, on the wire and in memory.
+    /// Returns the entry's approximate size in bytes, whether on disk, on the wire or in memory.
     #[must_use]
     pub fn size(&self) -> usize {
         match &self.payload {
@@ -81,46 +81,46 @@ impl Entry {
 /// The content of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Payload {
-    /// Nothing: the first entry of a leader, which brings the commit index into its term (thesis 6.4).
+    /// An empty entry. A new leader appends one so that it can commit an entry in its own term (thesis 6.4).
     Noop,
-    /// The members, in force from this entry on.
+    /// A new configuration, which is active from this entry onward.
     Configuration(Configuration),
-    /// A command for the state machine. Raft does not look inside.
+    /// A command for the application's state machine. It is opaque to raft.
     Command(Bytes),
 }
 
-/// The state that must survive a crash in addition to the entries.
+/// The state that must survive a crash, apart from the log entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HardState {
     /// The latest term that this server has seen.
     pub term: Term,
-    /// The server that it voted for in that term.
+    /// The candidate that this server voted for in `term`.
     pub vote: Option<PeerId>,
-    /// The commit index as of the last write. Safety does not need it: it lets a restarted server answer stale reads
-    /// from a state not much older than before.
+    /// The commit index at the time of the last write. It is not needed for safety, but it lets a restarted server
+    /// serve stale reads from a reasonably recent state.
     pub commit: Index,
 }
 
-/// The entries in memory, with the commit index and the applied index.
+/// The in-memory log, together with the commit index and the applied index.
 ///
 /// Invariants:
-/// - indexes follow `base` without a gap, terms never decrease;
-/// - `base.index` ≤ `applied` ≤ `commit` ≤ the last index;
-/// - an entry at or before `commit` never changes (leader completeness, thesis 3.6.3).
+/// - Indexes are contiguous starting after `base`, and terms never decrease.
+/// - `base.index` ≤ `applied` ≤ `commit` ≤ the last index.
+/// - An entry at or before `commit` never changes (leader completeness, thesis 3.6.3).
 #[derive(Clone, Debug)]
 pub struct Log {
-    /// The position before the first entry in memory. The state machine has everything up to here.
+    /// The position just before the first entry in memory. All entries up to this position have been applied.
     base: Position,
     entries: VecDeque<Entry>,
-    /// The size of all entries in memory.
+    /// The total size of the entries in memory, in bytes.
     bytes: usize,
     commit: Index,
     applied: Index,
 }
 
 impl Log {
-    /// Creates a log from what the disk holds: a snapshot up to `base`, and the entries behind it. `commit` is a hint
-    /// and may lie beyond the end.
+    /// Restores a log from disk. `base` is the snapshot's position, and `entries` are the entries that follow the
+    /// snapshot. `commit` is only a hint and is clamped to the log's range.
     #[must_use]
     pub fn restored(base: Position, entries: Vec<Entry>, commit: Index) -> Self {
         let mut log = Self { base, entries: VecDeque::new(), bytes: 0, commit: base.index, applied: base.index };
@@ -131,13 +131,13 @@ impl Log {
         log
     }
 
-    /// Returns the position before the first entry in memory. The state machine has everything up to there.
+    /// Returns the position just before the first entry in memory. All entries up to this position have been applied.
     #[must_use]
     pub const fn base(&self) -> Position {
         self.base
     }
 
-    /// Returns roughly how many bytes the entries in memory take.
+    /// Returns the approximate size of the entries in memory, in bytes.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
@@ -149,7 +149,7 @@ impl Log {
         self.entries.back().map_or(self.base, Entry::position)
     }
 
-    /// Returns the commit index, as far as this server knows.
+    /// Returns the highest index that this server knows to be committed.
     #[must_use]
     pub const fn commit(&self) -> Index {
         self.commit
@@ -161,7 +161,7 @@ impl Log {
         self.applied
     }
 
-    /// Returns the term of the entry at `index`, which may be that of the base; `None` if the log does not hold it.
+    /// Returns the term of the entry at `index`, or `None` if the index is out of range. The base's index is in range.
     #[must_use]
     pub fn term(&self, index: Index) -> Option<Term> {
         if index == self.base.index {
@@ -170,7 +170,7 @@ impl Log {
         self.get(index).map(|entry| entry.term)
     }
 
-    /// Returns whether the log holds the entry at this position, with this term.
+    /// Returns whether the log contains an entry with the index and term of `position`.
     #[must_use]
     pub fn has(&self, position: Position) -> bool {
         self.term(position.index) == Some(position.term)
@@ -189,7 +189,8 @@ impl Log {
         self.entries.range(usize::try_from(skip).unwrap_or(usize::MAX).min(self.entries.len())..)
     }
 
-    /// Returns entries from `index` on, up to `max_bytes` of them, but at least one if there is one.
+    /// Returns consecutive entries starting at `index`, up to a total size of `max_bytes`. The first entry is included
+    /// even if it exceeds the limit.
     #[must_use]
     pub fn batch(&self, index: Index, max_bytes: usize) -> Vec<Entry> {
         let mut bytes = 0;
@@ -207,7 +208,7 @@ impl Log {
     /// Appends an entry.
     ///
     /// # Panics
-    /// If its index leaves a gap, or its term is lower than that of the last entry.
+    /// Panics if the entry's index does not directly follow the last index, or if its term is lower than the last term.
     pub fn push(&mut self, entry: Entry) {
         let last = self.last();
         assert_eq!(entry.index, last.index.next(), "the new entry leaves a gap in the log after {last}");
@@ -216,27 +217,28 @@ impl Log {
         self.entries.push_back(entry);
     }
 
-    /// Compacts the log: removes the entries up to and including `index`.
+    /// Removes the entries up to and including `index`.
     ///
     /// # Panics
-    /// If one of them was not applied.
+    /// Panics if any of these entries has not been applied.
     pub fn compact(&mut self, index: Index) {
         assert!(index <= self.applied, "cannot compact entry {index}: it has not been applied");
         while let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= index) {
             self.bytes -= entry.size();
             self.base = entry.position();
         }
-        // A ring goes through all of its memory, however few entries it has.
+        // A ring buffer eventually touches its whole allocation, even with few entries, so release excess capacity.
         if self.entries.capacity() > 4 * self.entries.len().max(1024) {
             self.entries.shrink_to(2 * self.entries.len());
         }
     }
 
-    /// Continues the log behind a snapshot up to `position` that the state machine has loaded. Entries behind it stay
-    /// if they follow it, and are dropped if the log contradicts it (thesis 5.3). Returns whether they stayed.
+    /// Rebases the log on a snapshot at `position`. The state machine must already have loaded the snapshot. Keeps the
+    /// later entries if the log contains `position`, and otherwise discards the whole log (thesis 5.3). Returns whether
+    /// the entries were kept.
     ///
     /// # Panics
-    /// If the snapshot is older than what is committed.
+    /// Panics if the snapshot is not newer than the commit index.
     pub fn install(&mut self, position: Position) -> bool {
         assert!(position.index > self.commit, "the snapshot at {position} is not newer than the commit index");
         let follows = self.has(position);
@@ -252,7 +254,8 @@ impl Log {
         follows
     }
 
-    /// Returns the first index behind `floor` from which on the entries take no more than `bytes`.
+    /// Finds the longest suffix of the log that starts after `floor` and fits into `bytes`. Returns the first index of
+    /// that suffix.
     #[must_use]
     pub fn tail_within(&self, floor: Index, bytes: usize) -> Index {
         let mut left = bytes;
@@ -265,9 +268,10 @@ impl Log {
         self.base.index.next().max(floor.next())
     }
 
-    /// Merges `entries`, which follow a position that the log has. A suffix that contradicts them is truncated. Entries
-    /// that agree stay, so that a message that arrives late or twice changes nothing. Returns the first truncated
-    /// index, if any.
+    /// Merges `entries` into the log. The log must contain the entry that precedes them. Truncates any conflicting
+    /// suffix, and returns the first truncated index.
+    ///
+    /// Matching entries are kept, so a delayed or duplicate message has no effect.
     pub fn merge(&mut self, entries: Vec<Entry>) -> Option<Index> {
         let mut truncated = None;
         for entry in entries {
@@ -284,7 +288,7 @@ impl Log {
         truncated
     }
 
-    /// Truncates the suffix that begins at `index`.
+    /// Removes the entries from `index` onward.
     fn truncate(&mut self, index: Index) {
         assert!(index > self.commit, "cannot truncate committed entry {index}: the commit index is {}", self.commit);
         while let Some(entry) = self.entries.pop_back_if(|entry| entry.index >= index) {
@@ -292,8 +296,8 @@ impl Log {
         }
     }
 
-    /// Returns where a log that ends at or before `position` may agree with this one: our last entry at or before it
-    /// whose term is not above its term. Everything behind that entry contradicts a log that has `position`.
+    /// Returns the last position at which this log could match another log. The other log is known to contain
+    /// `position`. The result is the last entry whose index and term do not exceed those of `position`.
     #[must_use]
     pub fn agreement_hint(&self, position: Position) -> Position {
         let mut index = position.index.min(self.last().index);
@@ -306,7 +310,7 @@ impl Log {
         }
     }
 
-    /// Advances the commit index. It never goes back.
+    /// Advances the commit index to `to`. A lower value is ignored.
     pub fn advance_commit(&mut self, to: Index) {
         if to > self.commit {
             let last = self.last();
@@ -315,7 +319,7 @@ impl Log {
         }
     }
 
-    /// Returns the next committed entry that was not applied yet, and counts it as applied.
+    /// Returns the next committed entry that has not been applied, and marks it as applied.
     pub fn poll_committed(&mut self) -> Option<Entry> {
         if self.applied >= self.commit {
             return None;
@@ -347,11 +351,11 @@ mod tests {
     }
 
     #[test]
-    fn merge_truncates_only_what_contradicts() {
+    fn merge_truncates_only_conflicting_entries() {
         let mut log = log(&[1, 1, 2]);
         assert_eq!(log.merge(vec![entry(2, 1), entry(3, 2)]), None);
         assert_eq!(terms(&log), [1, 1, 2]);
-        // An old message holds less than the log: nothing is lost.
+        // A delayed message with fewer entries does not shorten the log.
         assert_eq!(log.merge(vec![entry(2, 1)]), None);
         assert_eq!(terms(&log), [1, 1, 2]);
         assert_eq!(log.merge(vec![entry(3, 3), entry(4, 3)]), Some(Index(3)));
@@ -387,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn installed_snapshot_drops_only_what_contradicts_it() {
+    fn installing_a_snapshot_drops_only_conflicting_entries() {
         let position = |index, term| Position { index: Index(index), term: Term(term) };
         let mut follows = log(&[1, 1, 2]);
         assert!(follows.install(position(2, 1)));
@@ -401,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn tail_is_as_long_as_its_bytes_allow() {
+    fn tail_respects_the_byte_limit() {
         let log = log(&[1, 1, 1, 1]);
         assert_eq!(log.tail_within(Index(0), 2 * ENTRY_OVERHEAD), Index(3));
         assert_eq!(log.tail_within(Index(3), 2 * ENTRY_OVERHEAD), Index(4));
@@ -418,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn applied_follows_commit_one_by_one() {
+    fn committed_entries_are_returned_in_order() {
         let mut log = log(&[1, 1, 2]);
         assert_eq!(log.poll_committed(), None);
         log.advance_commit(Index(2));
@@ -429,9 +433,9 @@ mod tests {
     }
 
     proptest! {
-        /// The hint never skips a position at which the two logs agree.
+        /// The hint never skips a position at which the two logs match.
         #[test]
-        fn hint_never_skips_an_agreement(
+        fn hint_never_skips_a_matching_position(
             ours in prop::collection::vec(1u64..5, 0..8),
             theirs in prop::collection::vec(1u64..5, 0..8),
         ) {
@@ -440,7 +444,7 @@ mod tests {
             let hint = ours.agreement_hint(theirs.last());
             let agreed = (0..=8).rev().map(Index).find(|i| ours.term(*i).is_some() && ours.term(*i) == theirs.term(*i));
             prop_assert!(hint.index >= agreed.unwrap_or_default());
-            // The leader's own step from the hint does not skip one either.
+            // The leader derives a second hint from the follower's hint. The second hint does not skip a match either.
             prop_assert!(theirs.agreement_hint(hint).index >= agreed.unwrap_or_default());
         }
     }

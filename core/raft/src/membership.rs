@@ -1,8 +1,7 @@
-//! The configuration in force.
+//! Tracks the active cluster configuration.
 //!
-//! The configuration is part of the log, and a server uses the latest one that its log holds, committed or not (thesis
-//! 4.1). [`Membership`] keeps those that may still matter, so that truncating a suffix restores the configuration
-//! before it.
+//! Configurations are log entries, and a server uses the latest one in its log, whether or not it is committed (thesis
+//! 4.1). [`Membership`] also keeps earlier configurations, so that truncating the log restores the previous one.
 
 use std::sync::Arc;
 
@@ -15,20 +14,20 @@ use lictor_base::id::{Index, Term};
 
 /// The configurations in the log.
 ///
-/// Invariants: `history` is ordered by index, all at or before `seen`; after any configuration it holds the one that
-/// was in force before, back to what is applied.
+/// Invariants: `history` is sorted by index, and no index exceeds `seen`. `history` contains the configuration that is
+/// active at the applied index, and all later configurations.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Membership {
     history: Vec<Logged>,
-    /// The last entry that was examined.
+    /// The index of the last entry that was examined.
     seen: Index,
     empty: Arc<Configuration>,
-    /// The members that the operator forces, which replace all that entries of this term or earlier ones name
-    /// (`raft/peers.json`).
+    /// A term, and a configuration that the operator has forced (`raft/peers.json`). The forced configuration overrides
+    /// all configuration entries from that term or earlier.
     forced: Option<(Term, Arc<Configuration>)>,
 }
 
-/// A configuration with the entry that holds it.
+/// A configuration and the position of its log entry.
 #[derive(Clone, Debug, Serialize)]
 struct Logged {
     index: Index,
@@ -37,7 +36,7 @@ struct Logged {
 }
 
 impl Membership {
-    /// Returns the configuration in force: the latest in the log.
+    /// Returns the active configuration. This is the latest one in the log, unless a forced configuration overrides it.
     #[must_use]
     pub fn latest(&self) -> &Arc<Configuration> {
         match (self.history.last(), &self.forced) {
@@ -48,42 +47,45 @@ impl Membership {
         }
     }
 
-    /// Returns the configuration that was in force at `index`, with the entry that holds it; entry 0 if there is none.
+    /// Returns the configuration that was active at `index`, and the index of its entry. Returns an empty configuration
+    /// and index 0 if none is known.
     #[must_use]
     pub fn at(&self, index: Index) -> (Index, &Arc<Configuration>) {
         let known = self.history.iter().rev().find(|logged| logged.index <= index);
         known.map_or((Index(0), &self.empty), |logged| (logged.index, &logged.configuration))
     }
 
-    /// Returns the index of the entry with the latest configuration; 0 if there is none.
+    /// Returns the index of the latest configuration entry, or 0 if there is none.
     #[must_use]
     pub fn latest_index(&self) -> Index {
         self.history.last().map_or(Index(0), |logged| logged.index)
     }
 
-    /// Returns the members that the operator forces, as long as the log does not name them itself.
+    /// Returns the configuration that the operator has forced, unless a newer log entry has superseded it.
     #[must_use]
     pub fn forced(&self) -> Option<&Arc<Configuration>> {
         self.forced.as_ref().map(|(_, forced)| forced).filter(|forced| Arc::ptr_eq(forced, self.latest()))
     }
 
-    /// Forces these members, whatever the entries of this term or earlier ones say.
+    /// Forces a configuration, overriding all configuration entries from `term` or earlier.
     pub fn force(&mut self, configuration: Configuration, term: Term) {
         self.forced = Some((term, Arc::new(configuration)));
     }
 
-    /// Returns whether `id` has a vote, or lost it only by an entry that is not committed. Such a server must be ready
-    /// to lead: if only its log holds the entry that removes it, empty else can be elected (thesis 4.2.2).
+    /// Returns whether `id` is a voter, or is a former voter whose removal is not committed yet.
+    ///
+    /// Such a server must be able to lead. It may be the only server whose log contains the removal entry, and then it
+    /// may be the only server that can win an election (thesis 4.2.2).
     #[must_use]
     pub fn may_lead(&self, id: lictor_base::id::PeerId, commit: Index) -> bool {
         if self.latest().is_voter(id) || self.forced().is_some() {
             return self.latest().is_voter(id);
         }
-        let in_force = self.history.iter().rposition(|logged| logged.index <= commit).unwrap_or(0);
-        self.history.iter().skip(in_force).any(|logged| logged.configuration.is_voter(id))
+        let active = self.history.iter().rposition(|logged| logged.index <= commit).unwrap_or(0);
+        self.history.iter().skip(active).any(|logged| logged.configuration.is_voter(id))
     }
 
-    /// Returns the address of `id`, or its last one if it was a member before.
+    /// Returns the address of `id`. For a former member, returns the last known address.
     #[must_use]
     pub fn address(&self, id: lictor_base::id::PeerId) -> Option<std::net::SocketAddr> {
         let earlier = self.history.iter().rev().map(|logged| &logged.configuration);
@@ -106,25 +108,26 @@ impl Membership {
         }
     }
 
-    /// Forgets the entries from `index` on, which were truncated.
+    /// Discards the configurations from `index` onward, after the log was truncated at that index.
     pub fn truncated(&mut self, index: Index) {
         self.history.retain(|logged| logged.index < index);
         self.seen = self.seen.min(index.prev());
     }
 
-    /// Drops the configurations before the one in force at `index`. Everything up to there is committed and applied, so
-    /// they cannot return, and empty needs them.
+    /// Drops the configurations that were superseded at or before `index`. The log must be committed and applied up to
+    /// `index`, so these configurations can never become active again.
     pub fn committed(&mut self, index: Index) {
-        let in_force = self.history.iter().rposition(|logged| logged.index <= index).unwrap_or(0);
-        self.history.drain(..in_force);
+        let active = self.history.iter().rposition(|logged| logged.index <= index).unwrap_or(0);
+        self.history.drain(..active);
     }
 
-    /// Records a snapshot that replaced the log up to its position. The entries behind it stayed only if `follows`.
+    /// Records that a snapshot has replaced the log up to the snapshot's position. `follows` is `true` if the later
+    /// entries were kept.
     pub fn installed(&mut self, meta: &SnapshotMeta, follows: bool) {
         let position = meta.position;
         self.history.retain(|logged| follows && logged.index > position.index);
-        // The term of a committed configuration matters for one comparison only: whether it is newer than forced
-        // members.
+        // The snapshot's term can stand in for the configuration's term, which is only compared with the term of a
+        // forced configuration.
         let configuration = Arc::new(meta.configuration.clone());
         self.history.insert(0, Logged { index: meta.configuration_index, term: position.term, configuration });
         if !follows {
@@ -149,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn truncation_restores_the_configuration_before() {
+    fn truncation_restores_the_previous_configuration() {
         let mut membership = Membership::default();
         membership.appended(&entry(1, 1, &[1, 2, 3]));
         membership.appended(&entry(5, 2, &[1, 2, 3, 4]));
@@ -164,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn forced_members_hold_until_a_later_term_names_others() {
+    fn forced_configuration_holds_until_a_later_term_replaces_it() {
         let mut membership = Membership::default();
         membership.appended(&entry(1, 1, &[1, 2, 3]));
         membership.force(members(&[1]), Term(4));

@@ -1,4 +1,4 @@
-//! The messages between servers. Each variant documents its part in the protocol.
+//! The messages that raft servers exchange. Each variant documents its role in the protocol.
 
 use std::fmt;
 
@@ -11,19 +11,20 @@ use lictor_base::id::{Index, Round, Term};
 /// A message from one server to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
-    /// The sender's term. In a pre-vote, and in the answer that grants one, the term that the candidate would begin.
+    /// The sender's term, with two exceptions. A pre-vote request carries the term that the candidate would start. A
+    /// reply that grants the pre-vote carries that term too.
     pub term: Term,
-    /// The content.
+    /// The message's type and contents.
     pub kind: MessageKind,
 }
 
 /// The content of a message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MessageKind {
-    /// Asks "would you vote for me?" before a term begins, so that a server that cannot win does not push up the
-    /// others' terms (thesis 9.6). The answer promises nothing, and nothing becomes durable.
+    /// Asks whether the receiver would vote for the sender. This keeps a server that cannot win from raising the other
+    /// servers' terms (thesis 9.6). The reply is not binding, and neither side persists anything.
     PreVote {
-        /// The end of the sender's log.
+        /// The position of the sender's last log entry.
         last: Position,
     },
     /// Answers a pre-vote.
@@ -31,79 +32,83 @@ pub enum MessageKind {
         /// Whether the sender would vote for the candidate.
         granted: bool,
     },
-    /// Asks for a vote. Leaves only once the candidate's own term, vote and log are durable (thesis 3.4).
+    /// Requests a vote. It is sent only after the candidate's term, vote and log are durable (thesis 3.4).
     Vote {
-        /// The end of the candidate's log. Voters refuse a candidate that lacks entries that they have (thesis 3.6.1).
+        /// The position of the candidate's last log entry. Voters reject a candidate whose log is less up to date than
+        /// theirs (thesis 3.6.1).
         last: Position,
-        /// Whether the leader itself asked the sender to take over. It has then given up its lease, so voters ignore
-        /// their vote block (thesis 3.10, 4.2.3).
+        /// Whether the leader asked the sender to take over. If so, the leader has given up its lease, and voters may
+        /// vote even if they have recently heard from the leader (thesis 3.10, 4.2.3).
         transfer: bool,
     },
-    /// Answers a vote. If it grants the vote, it leaves only once the vote is durable.
+    /// Answers a vote request. A reply that grants the vote is sent only after the vote is durable.
     VoteReply {
         /// Whether the sender voted for the candidate.
         granted: bool,
     },
-    /// Carries the leader's entries behind `prev` (thesis 3.5).
+    /// Replicates the leader's entries that follow `prev` (thesis 3.5).
     Append {
-        /// The entry that the follower must already have.
+        /// The position of the preceding entry, which the follower must already have.
         prev: Position,
         /// The entries to append. Their indexes follow `prev` without a gap.
         entries: Vec<Entry>,
         /// The leader's commit index.
         commit: Index,
     },
-    /// Acknowledges entries: all up to `matched` are in the follower's log, durable, and the same as the leader's.
+    /// Acknowledges that the follower's log is durable and matches the leader's log up to `matched`.
     Appended {
-        /// The last of these entries.
+        /// The index of the last acknowledged entry.
         matched: Index,
     },
-    /// Refuses entries, because the follower does not have `prev`.
+    /// Rejects an append, because the follower's log does not contain `prev`.
     Rejected {
-        /// The index of the `prev` that was refused.
+        /// The index of `prev` in the rejected append.
         prev: Index,
-        /// A position at which the logs may agree: the follower's last entry at or before `prev` whose term is not
-        /// above that of `prev`. It saves the leader from stepping back entry by entry (thesis 3.5, end).
+        /// A position at which the logs may match. This is the follower's last entry whose index and term do not exceed
+        /// those of `prev`. The hint saves the leader from backing up one entry at a time (end of thesis 3.5).
         hint: Position,
     },
-    /// Tells followers that the leader is alive, which keeps them from campaigning, and asks them to confirm its
-    /// leadership.
+    /// Signals that the leader is alive, which keeps followers from starting an election. A heartbeat also asks the
+    /// followers to confirm that the sender is still the leader.
     Heartbeat {
-        /// The index up to which the follower may commit: the leader's commit index or, if that is smaller, the last
-        /// entry that the follower is known to have.
+        /// The highest index that the follower may commit. This is the minimum of the leader's commit index and the
+        /// follower's match index.
         commit: Index,
-        /// The number of the read-index round, returned in the answer.
+        /// The number of the read-index round, which the reply echoes.
         round: Round,
     },
-    /// Carries a piece of a snapshot to a follower whose next entry the leader has compacted (thesis 5.3).
+    /// Carries a snapshot chunk. The leader sends a snapshot when it has compacted the entries that a follower needs
+    /// (thesis 5.3).
     Piece(Piece),
-    /// Acknowledges pieces of a snapshot: all before `next` are on the follower's disk. When it has the last one and
-    /// has installed the snapshot, the follower sends [`MessageKind::Appended`].
+    /// Acknowledges that all snapshot chunks before `next` are on the follower's disk. After it has installed the
+    /// complete snapshot, the follower sends [`MessageKind::Appended`].
     PieceReply {
         /// The number of the transfer, as in [`Piece::transfer`].
         transfer: u64,
-        /// The number of the first piece that is not on the follower's disk.
+        /// The number of the first chunk that is not on the follower's disk.
         next: u32,
-        /// The number of a piece that has not arrived although a later one has.
+        /// The number of a missing chunk. The follower reports a chunk as missing if a later chunk has already arrived.
         missing: Option<u32>,
     },
-    /// Asks a follower to take over: it begins a term at once, without a pre-vote (thesis 3.10).
+    /// Asks a follower to take over the leadership. The follower starts an election immediately, without a pre-vote
+    /// (thesis 3.10).
     TimeoutNow,
-    /// Answers a heartbeat: "you lead, as far as I know".
+    /// Answers a heartbeat, confirming that the follower knows of no newer leader.
     ///
-    /// It does not wait for the disk. It promises nothing that a crash could break, because a restarted voter votes for
-    /// nobody for an election timeout. The exception is a server that never made anything durable: it waits, because
-    /// after a crash nobody could tell it from a new one.
+    /// The reply does not wait for the disk. The follower promises not to elect another leader, and a crash cannot
+    /// break that promise, because a restarted voter grants no votes for one election timeout. The exception is a
+    /// server that has never persisted anything. Such a server must write to disk before it replies, because after a
+    /// crash it would look like a new server.
     HeartbeatReply {
-        /// The number of the round that is answered.
+        /// The round number from the heartbeat.
         round: Round,
-        /// Whether the sender could not do a leader's duty ([`Raft::set_hampered`](crate::Raft::set_hampered)).
+        /// Whether the sender is unfit to lead (see [`Raft::set_unfit_to_lead`](crate::Raft::set_hampered)).
         hampered: bool,
     },
 }
 
 impl MessageKind {
-    /// Returns whether it answers a message.
+    /// Returns whether this message is a reply to another message.
     #[must_use]
     pub const fn is_reply(&self) -> bool {
         match self {
@@ -123,18 +128,18 @@ impl MessageKind {
     }
 }
 
-/// A piece of a snapshot.
+/// A chunk of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Piece {
-    /// The number of the transfer among those of this leader's term: pieces of an earlier one, which arrive late, count no more.
+    /// The number of the transfer within the leader's term. Delayed chunks from an earlier transfer are ignored.
     pub transfer: u64,
-    /// The position of the snapshot: the last entry that it covers.
+    /// The position of the last entry that the snapshot covers.
     pub snapshot: Position,
-    /// The number of the piece, from 0.
+    /// The zero-based number of the chunk.
     pub number: u32,
-    /// Whether it is the last piece.
+    /// Whether this is the last chunk.
     pub last: bool,
-    /// The content. Raft does not look inside.
+    /// The chunk's data, which is opaque to raft.
     pub bytes: Bytes,
 }
 

@@ -1,11 +1,13 @@
-//! Replication progress: what a leader knows of one follower.
+//! Replication progress: the state that a leader tracks for each follower.
 //!
-//! A follower is in one of three modes. In *probe* mode the leader does not know where the logs agree, and sends one
-//! message at a time. In *replicate* mode it does, and messages follow each other without waiting for answers, up to a
-//! window. In *snapshot* mode the leader has compacted the entries that the follower needs, and sends it a snapshot.
+//! A follower is in one of three modes. In *probe* mode, the leader does not know where the logs agree, and sends one
+//! message at a time. In *replicate* mode, the leader knows where they agree, and pipelines a window of messages
+//! without waiting for replies. In *snapshot* mode, the leader has compacted the entries that the follower needs, and
+//! sends a snapshot instead.
 //!
-//! A timeout alone does not show that a message is lost: on a slow link it may still be on its way, and a copy would only
-//! delay what follows. So the leader resends only after the follower has answered a heartbeat that was sent later.
+//! A timeout alone does not show that a message is lost. On a slow link the message may still be in transit, and a
+//! duplicate would only delay later messages. The leader therefore resends a message only after the follower has
+//! answered a later heartbeat.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -20,70 +22,77 @@ use lictor_base::time::{Duration, Instant};
 
 /// Replication progress of one follower.
 ///
-/// Invariants: `matched` < `next`; `matched` never decreases while the leader leads and the follower stays on its machine; in `Probe` mode nothing is in
-/// flight; the indexes in flight increase.
+/// Invariants:
+///
+/// - `matched` < `next`.
+/// - `matched` never decreases, as long as the leader stays in office and the follower stays on the same machine.
+/// - In `Probe` mode, nothing is tracked as in flight.
+/// - The indexes in flight are increasing.
 #[derive(Clone, Debug)]
 pub struct Progress {
-    /// The last entry that is durable on the follower and the same as ours.
+    /// The index of the last entry that is durable on the follower and matches the leader's log.
     matched: Index,
-    /// The next entry to send.
+    /// The index of the next entry to send.
     next: Index,
     mode: Mode,
-    /// The time of the follower's last answer (check-quorum).
+    /// The time of the follower's last reply, for check-quorum.
     pub heard: Instant,
-    /// Whether the follower has said that it could do a leader's duty.
+    /// Whether the follower has reported that it is fit to lead.
     pub able: bool,
     /// The latest read-index round that the follower answered.
     pub round: Round,
-    /// The commit index that the follower was last sent.
+    /// The last commit index that was sent to the follower.
     pub commit_told: Index,
-    /// The time since which messages are in flight and `matched` has not advanced.
+    /// The start of the current stall. Since then, messages have been in flight but `matched` has not advanced.
     stalled_since: Instant,
-    /// The first round of heartbeats behind the oldest unanswered message; `None` until that round begins.
+    /// The heartbeat round that follows the leader's oldest unacknowledged message. This is the first round that
+    /// started after the message was sent, or `None` if no round has started yet.
     trailing_round: Option<Round>,
-    /// The size of the follower's last snapshot, as far as it was sent. Zero once the follower has caught up.
+    /// How much of the latest snapshot has been sent to the follower, in bytes. The count is reset to zero once the
+    /// follower has caught up.
     snapshot_bytes: usize,
-    /// The number of pieces that `snapshot_bytes` includes.
-    counted_pieces: u32,
-    /// Whether the follower has installed a snapshot and has not caught up since.
+    /// The number of chunks that `snapshot_bytes` includes.
+    counted_chunks: u32,
+    /// Whether the follower has installed a snapshot but has not yet caught up.
     has_installed: bool,
 }
 
 #[derive(Clone, Debug)]
 enum Mode {
-    /// The logs agree at an unknown place: one message at a time, and a pause after it.
+    /// The point where the logs match is unknown. The leader sends one message at a time and pauses after each.
     Probe { paused_until: Instant },
-    /// The logs agree at `next - 1`: messages follow each other without waiting for answers.
+    /// The logs match up to `next - 1`. The leader pipelines messages without waiting for replies.
     Replicate { inflight: VecDeque<(Index, usize)>, bytes: usize },
-    /// Our log does not hold the next entry any more: the follower is sent a snapshot.
+    /// The leader has compacted the entry that the follower needs next, and sends a snapshot instead.
     Snapshot(Option<Transfer>),
 }
 
 /// The transfer of a snapshot to a follower. Invariant: `acked` ≤ `next` ≤ `end`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transfer {
-    /// The number of the transfer in the leader's term.
+    /// The number of this transfer within the leader's term.
     pub number: u64,
     /// The position of the snapshot.
     pub position: Position,
-    /// The number of the next piece to send.
+    /// The number of the next chunk to send.
     pub next: u32,
-    /// The number of pieces that are on the follower's disk, without a gap.
+    /// The number of contiguous chunks that are on the follower's disk.
     pub acked: u32,
-    /// The number of pieces in all, once the last was sent.
+    /// The total number of chunks, which is known once the last chunk has been sent.
     pub end: Option<u32>,
-    /// The piece that the follower misses, to be sent again at once.
+    /// A chunk that the follower reported as missing, and that should be resent immediately.
     resend: Option<u32>,
-    /// The piece that was last sent again in this way: more replies may say the same before it arrives.
+    /// The last missing chunk that was resent. While the chunk is in transit, further replies may still report it as
+    /// missing.
     resent: Option<u32>,
-    /// The time since which nothing was acknowledged.
+    /// The start of the transfer's current stall. No chunk has been acknowledged since then.
     stalled_since: Instant,
-    /// Whether pieces were sent again for that reason, and nothing was acknowledged since.
+    /// Whether the leader has resent chunks after a timeout and has received no acknowledgement since.
     has_stalled: bool,
 }
 
 impl Transfer {
-    /// Returns the number of the piece to send now, with at most `window` pieces in flight.
+    /// Returns the number of the chunk to send now, if any, keeping at most `window` chunks in flight.
     #[must_use]
     pub fn due(&self, window: u32) -> Option<u32> {
         let has_room = self.end.is_none() && self.next - self.acked < window;
@@ -97,7 +106,7 @@ impl Transfer {
 }
 
 impl Progress {
-    /// Creates the progress of a follower of which nothing is known. `last` is the end of the leader's log.
+    /// Creates the progress for a follower whose log is unknown. `last` is the leader's last index.
     #[must_use]
     pub fn new(last: Index, now: Instant) -> Self {
         Self {
@@ -111,12 +120,12 @@ impl Progress {
             stalled_since: now,
             trailing_round: None,
             snapshot_bytes: 0,
-            counted_pieces: 0,
+            counted_chunks: 0,
             has_installed: false,
         }
     }
 
-    /// Returns the index of the last entry that is durable on the follower and the same as ours.
+    /// Returns the index of the last entry that is durable on the follower and matches the leader's log.
     #[must_use]
     pub const fn matched(&self) -> Index {
         self.matched
@@ -128,7 +137,7 @@ impl Progress {
         self.next
     }
 
-    /// Returns what decides the leader's next steps towards this follower.
+    /// Returns the state that determines how the leader will treat this follower. Times are relative to `present`.
     pub(super) fn relative(&self, present: Present) -> impl Serialize {
         let Self { matched, next, mode, heard, able, round, commit_told, stalled_since, trailing_round, .. } = self;
         let trailing_round = trailing_round.filter(|_| self.has_unanswered()).map(|trailing| trailing.max(*round));
@@ -143,7 +152,7 @@ impl Progress {
         (*matched, *next, present.age(*heard), *able, *round, *commit_told, pause, inflight, transfer, trailing_round)
     }
 
-    /// Returns whether entries or pieces were sent that the follower has not acknowledged.
+    /// Returns whether the follower has unacknowledged entries or snapshot chunks.
     fn has_unanswered(&self) -> bool {
         match &self.mode {
             Mode::Probe { paused_until } => *paused_until > Instant::ZERO,
@@ -152,17 +161,18 @@ impl Progress {
         }
     }
 
-    /// Records that a round of heartbeats begins behind everything that was sent so far.
+    /// Records the start of a heartbeat round. The round's heartbeats are sent after all earlier messages.
     pub(super) fn note_round(&mut self, round: Round) {
         self.trailing_round.get_or_insert(round);
     }
 
-    /// Returns whether an unanswered message may still be on its way, as the heartbeat behind it is unanswered too.
+    /// Returns whether an unacknowledged message may still be in transit. That is the case until the follower answers a
+    /// heartbeat that was sent after the message.
     pub(super) fn may_be_in_transit(&self) -> bool {
         self.has_unanswered() && self.trailing_round.is_none_or(|trailing| self.round < trailing)
     }
 
-    /// Gives the follower another `retry_timeout` to acknowledge what is unanswered.
+    /// Gives the follower another `retry_timeout` to acknowledge the outstanding messages.
     pub(super) fn restart_timeout(&mut self, now: Instant, retry_timeout: Duration) {
         match &mut self.mode {
             Mode::Probe { paused_until } => *paused_until = now + retry_timeout,
@@ -171,20 +181,20 @@ impl Progress {
         }
     }
 
-    /// Returns whether a probe must wait, as the last one may still be on its way.
+    /// Returns whether the next probe must wait because the previous probe may still be in transit.
     pub(super) fn awaits_probe(&self) -> bool {
         matches!(self.mode, Mode::Probe { .. }) && self.may_be_in_transit()
     }
 
-    /// Counts the size of a snapshot's piece, unless the piece was sent before.
+    /// Adds a chunk's size to `snapshot_bytes`, unless the chunk is a retransmission.
     pub(super) const fn count_piece(&mut self, number: u32, bytes: usize) {
-        if number == self.counted_pieces {
-            self.counted_pieces += 1;
+        if number == self.counted_chunks {
+            self.counted_chunks += 1;
             self.snapshot_bytes += bytes;
         }
     }
 
-    /// Returns the size of the snapshot from which the follower is catching up, as far as it was sent.
+    /// Returns the number of snapshot bytes that have been sent so far to help the follower catch up.
     pub(super) const fn snapshot_bytes(&self) -> usize {
         self.snapshot_bytes
     }
@@ -194,13 +204,13 @@ impl Progress {
         (self.snapshot_bytes, self.has_installed) = (0, false);
     }
 
-    /// Returns whether the follower has installed a snapshot and has not caught up since.
+    /// Returns whether the follower has installed a snapshot but has not yet caught up.
     #[must_use]
     pub const fn is_behind_after_snapshot(&self) -> bool {
         self.has_installed
     }
 
-    /// Returns whether a message with entries (or, in probe mode, even without) may be sent now.
+    /// Returns whether an append message may be sent now. In probe mode, the message may have no entries.
     #[must_use]
     pub fn may_send(&self, last: Index, now: Instant, config: &Options) -> bool {
         match &self.mode {
@@ -212,7 +222,7 @@ impl Progress {
         }
     }
 
-    /// Records that a message with entries up to `last`, of `size` bytes, was sent.
+    /// Records that an append message of `size` bytes was sent, with entries up to `last`.
     pub fn sent(&mut self, last: Index, size: usize, now: Instant, retry_timeout: Duration) {
         match &mut self.mode {
             Mode::Probe { paused_until } => (*paused_until, self.trailing_round) = (now + retry_timeout, None),
@@ -228,12 +238,13 @@ impl Progress {
         }
     }
 
-    /// Records that our log does not hold the next entry any more, so that the follower gets a snapshot.
+    /// Switches to snapshot mode, because the entry that the follower needs next has been compacted.
     pub fn need_snapshot(&mut self) {
         self.mode = Mode::Snapshot(None);
     }
 
-    /// Returns `None` if the follower needs no snapshot, and otherwise the transfer in progress, if there is one.
+    /// Returns `None` if the follower needs no snapshot, `Some(None)` if it needs one but no transfer has started, and
+    /// otherwise the transfer in progress.
     #[must_use]
     pub fn snapshot(&self) -> Option<Option<&Transfer>> {
         match &self.mode {
@@ -242,11 +253,12 @@ impl Progress {
         }
     }
 
-    /// Begins the transfer `number`, of the snapshot at `position`, from its first piece on. `None` aborts the transfer in progress.
+    /// Starts a transfer of the snapshot at `position`, beginning with the first chunk. `number` identifies the
+    /// transfer. If `position` is `None`, aborts the transfer in progress.
     pub fn begin_transfer(&mut self, number: u64, position: Option<Position>, now: Instant) {
         if let Mode::Snapshot(transfer) = &mut self.mode {
             let (resend, resent) = (None, None);
-            (self.snapshot_bytes, self.counted_pieces) = (0, 0);
+            (self.snapshot_bytes, self.counted_chunks) = (0, 0);
             *transfer = position.map(|position| Transfer {
                 number,
                 position,
@@ -261,7 +273,7 @@ impl Progress {
         }
     }
 
-    /// Records that a piece was sent: the next one, or one that was missing.
+    /// Records that a chunk was sent, either the next chunk or a retransmission of a missing one.
     pub fn sent_piece(&mut self, number: u32, last: bool, now: Instant) {
         if let Mode::Snapshot(Some(transfer)) = &mut self.mode {
             if transfer.resend.take_if(|missing| *missing == number).is_some() {
@@ -278,8 +290,11 @@ impl Progress {
         }
     }
 
-    /// Records that the follower has all pieces before `next` of this transfer, and which one it misses. A reply that takes back what was
-    /// acknowledged is late, unless the transfer has stalled: then the follower has restarted.
+    /// Records the follower's reply for the transfer `number`. The follower has all chunks before `next`. If `missing`
+    /// is set, the follower still lacks that chunk.
+    ///
+    /// A reply may acknowledge fewer chunks than an earlier reply. It is then treated as delayed and is ignored. If the
+    /// transfer has stalled, however, such a reply means that the follower has restarted.
     pub fn acked_piece(&mut self, number: u64, next: u32, missing: Option<u32>, now: Instant) {
         let Mode::Snapshot(slot) = &mut self.mode else { return };
         let Some(transfer) = slot.as_mut().filter(|transfer| transfer.number == number) else { return };
@@ -288,7 +303,7 @@ impl Progress {
         }
         if next < transfer.acked {
             if transfer.has_stalled {
-                // It lost what it had, so a newer snapshot serves as well.
+                // The follower has lost its chunks, so start over, possibly with a newer snapshot.
                 lictor_base::reached!("a follower restarts while it receives a snapshot");
                 *slot = None;
             }
@@ -303,7 +318,7 @@ impl Progress {
         transfer.resend = missing.filter(|missing| in_flight.contains(missing) && transfer.resent != Some(*missing));
     }
 
-    /// Returns the index of the oldest entry that the follower still needs from our log, as far as is known.
+    /// Returns the index of the oldest log entry that the follower still needs, as far as the leader knows.
     #[must_use]
     pub fn needs_from(&self) -> Index {
         match &self.mode {
@@ -313,7 +328,7 @@ impl Progress {
         }
     }
 
-    /// Records that the follower has all entries up to `matched`. Returns whether that is an advance.
+    /// Records that the follower has all entries up to `matched`. Returns whether the match index advanced.
     pub fn appended(&mut self, matched: Index, now: Instant) -> bool {
         let advanced = matched > self.matched;
         if advanced {
@@ -322,11 +337,10 @@ impl Progress {
         }
         self.next = self.next.max(self.matched.next());
         match &mut self.mode {
-            // A follower whose disk is full answers, and takes nothing. It is asked again after the pause: each message
-            // at once would bring the next such answer.
+            // A follower with a full disk replies without accepting entries. Retry only after the pause, because an
+            // immediate retry would cause a busy loop.
             Mode::Probe { .. } if !advanced => {}
-            // This may answer an old message. Then the next one is no surer to fit than before, but at worst it is
-            // refused.
+            // The reply may be for an old message, so the next append may not match. At worst, the follower rejects it.
             Mode::Probe { .. } => {
                 self.next = self.matched.next();
                 self.mode = Mode::Replicate { inflight: VecDeque::new(), bytes: 0 };
@@ -336,8 +350,8 @@ impl Progress {
                     *bytes -= size;
                 }
             }
-            // The snapshot is installed, or the follower had more than was known. The next message shows whether our
-            // log holds what it needs.
+            // The follower has installed the snapshot, or had more entries than the leader knew. The next probe shows
+            // whether the leader's log still contains the entries that the follower needs.
             Mode::Snapshot(transfer) => {
                 if transfer.as_ref().is_none_or(|transfer| transfer.position.index <= matched) {
                     self.has_installed |= transfer.is_some();
@@ -349,16 +363,16 @@ impl Progress {
         advanced
     }
 
-    /// Records that the follower does not have the entry at `prev`, and that the logs may agree at `hint`, an index of
-    /// ours. Returns whether this changed anything: late and duplicate refusals do not.
+    /// Records a rejected append: the follower lacks the entry at `prev`, and the logs may match at the leader's index
+    /// `hint`. Ignores a stale or duplicate rejection, and returns `false` in that case.
     pub fn rejected(&mut self, prev: Index, hint: Index) -> bool {
         let stale = match self.mode {
             Mode::Probe { .. } => prev.next() != self.next,
             Mode::Replicate { .. } => false,
             Mode::Snapshot(_) => true,
         };
-        // A follower that refuses an entry that it acknowledged as durable has lost it, and would refuse it again at
-        // once.
+        // If a follower rejects an entry that it had acknowledged, it has lost that entry. An immediate retry would be
+        // rejected again.
         if stale || prev <= self.matched {
             return false;
         }
@@ -367,14 +381,14 @@ impl Progress {
         true
     }
 
-    /// Falls back to the acknowledged state if messages are in flight and nothing came of them for `retry_timeout`:
-    /// they were lost, and are sent again.
+    /// Rewinds to the last acknowledged state if the follower has acknowledged nothing for `retry_timeout`. The
+    /// messages in flight are presumed lost and will be resent.
     pub fn retry_if_stalled(&mut self, now: Instant, retry_timeout: Duration) {
         if let Mode::Snapshot(Some(transfer)) = &mut self.mode
             && transfer.acked < transfer.next
             && now.since(transfer.stalled_since) >= retry_timeout * 2
         {
-            // Resume where the follower stands: it keeps the pieces that arrived.
+            // Resume at the first unacknowledged chunk, because the follower keeps the chunks that it has received.
             transfer.next = transfer.acked;
             transfer.end = None;
             (transfer.resend, transfer.resent) = (None, None);
@@ -384,9 +398,9 @@ impl Progress {
             && transfer.end == Some(transfer.acked)
             && now.since(transfer.stalled_since) >= retry_timeout * 2
         {
-            // The follower has every piece but does not acknowledge the snapshot: the message was lost, or the follower
-            // crashed. The entry behind the snapshot shows which. If the follower refuses that, it gets another
-            // snapshot.
+            // The follower has every chunk but has not acknowledged the snapshot, so either the reply was lost or the
+            // follower crashed. To find out which, probe with the entry after the snapshot. If the follower rejects the
+            // probe, it gets another snapshot.
             lictor_base::reached!("a follower has all chunks of a snapshot but has not confirmed the installation");
             self.next = transfer.position.index.max(self.matched).next();
             self.mode = Mode::Probe { paused_until: Instant::ZERO };
@@ -453,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn late_refusal_changes_nothing() {
+    fn stale_rejection_is_ignored() {
         let mut progress = replicating(5, 9);
         assert!(!progress.rejected(Index(4), Index(2)));
         assert_eq!((progress.matched(), progress.next()), (Index(5), Index(6)));
@@ -462,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn hint_never_leads_below_matched() {
+    fn hint_never_moves_next_below_matched() {
         let mut progress = replicating(5, 9);
         assert!(progress.rejected(Index(8), Index(1)));
         assert_eq!(progress.next(), Index(6));
@@ -479,9 +493,10 @@ mod tests {
         assert!(progress.may_send(Index(9), Instant::from_millis(2000), &Options::default()));
     }
 
-    /// A follower with a full disk takes no entries, acknowledges what it has, and refuses what follows.
+    /// A follower with a full disk accepts no entries. It acknowledges the entries that it has and rejects later
+    /// appends.
     #[test]
-    fn follower_that_takes_nothing_is_asked_once_in_a_while() {
+    fn follower_with_a_full_disk_is_retried_only_after_a_pause() {
         let (config, now) = (Options::default(), Instant::ZERO);
         let mut progress = replicating(5, 5);
         progress.sent(Index(6), 10, now, SECOND);
@@ -524,7 +539,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_piece_is_sent_again_at_once_and_once_only() {
+    fn missing_chunk_is_resent_immediately_and_only_once() {
         let mut progress = transferring();
         assert_eq!(due(&progress), None, "the window is full");
         progress.acked_piece(1, 0, Some(1), Instant::ZERO);

@@ -1,13 +1,15 @@
-//! Majority arithmetic: how many servers make a quorum, and what a quorum has reached.
+//! Majority arithmetic for elections, commits and leases. Computes the size of a quorum, and the highest value that a
+//! quorum has reached.
 
-/// Returns how many of `voters` make a majority.
+/// Returns the size of a majority of `voters`.
 #[must_use]
 pub const fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// Returns the greatest value that a majority has reached, given the value of each voter: with (3, 5, 9) it is 5.
-/// Without any voter it is the default (zero), so that nothing is ever agreed on by nobody.
+/// Returns the highest value that a majority has reached, given one value per voter. For example, the result for (3,
+/// 5, 9) is 5. If there are no voters, returns the default value (zero), so that an empty configuration never makes
+/// progress.
 pub fn reached_by_majority<T: Ord + Copy + Default>(values: impl IntoIterator<Item = T>) -> T {
     let mut values: Vec<T> = values.into_iter().collect();
     values.sort_unstable();
@@ -32,10 +34,9 @@ mod tests {
     }
 
     proptest! {
-        /// Checks against the definition: at least a majority has reached the value, and no majority has reached a
-        /// greater one.
+        /// Checks the definition: a majority has reached the result, and no majority has reached a higher value.
         #[test]
-        fn reached_value_is_the_greatest_of_a_majority(values in prop::collection::vec(0u64..20, 1..9)) {
+        fn result_is_the_highest_value_reached_by_a_majority(values in prop::collection::vec(0u64..20, 1..9)) {
             let have = |n: u64| values.iter().filter(|v| **v >= n).count();
             let agreed = reached_by_majority(values.iter().copied());
             prop_assert!(have(agreed) >= majority(values.len()));

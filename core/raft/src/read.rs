@@ -1,14 +1,14 @@
-//! Linearizable reads without the log: read-index rounds and the leader lease.
+//! Linearizable reads that bypass the log, using read-index rounds or the leader lease.
 //!
-//! Each broadcast of heartbeats is a *round*. Once a majority has answered a round, nobody else was leader when it
-//! began. So everything that was committed then is known, and a read that arrived before the round began may be
-//! answered (read index, thesis 6.4).
+//! Each broadcast of heartbeats is a *round*. Replies from a majority prove that no other leader existed when the round
+//! started. The leader then knows every entry that was committed at that time, and may serve reads that arrived before
+//! the round started (read index, thesis 6.4).
 //!
-//! None of that majority votes for another leader within an election timeout of the heartbeat. So nobody else can
-//! become leader until then: that is the lease (thesis 6.4.1), shortened by the drift of the clocks.
+//! For one election timeout after the heartbeat, no server in that majority votes for another leader. No other server
+//! can be elected during that time. This period, shortened to allow for clock drift, is the *lease* (thesis 6.4.1).
 //!
-//! For a consistent read, call [`Raft::request_read_index`], and answer once [`Raft::confirmed_round`] has reached the
-//! round that it returned. For a read under the lease, compare [`Raft::lease_until`] with the current time.
+//! To serve a read through a round, call [`Raft::request_read_index`] and wait until [`Raft::confirmed_round`] reaches
+//! the returned round. To serve a read under the lease, compare [`Raft::lease_until`] with the current time.
 
 use std::collections::VecDeque;
 
@@ -22,18 +22,18 @@ use lictor_base::time::Instant;
 
 /// The read-index rounds of one term.
 ///
-/// Invariant: `open` is ordered by round, all above `confirmed` and none above `current`.
+/// Invariant: `open` is sorted by round. Every round in `open` is greater than `confirmed` and at most `current`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadIndexRounds {
-    /// The last round that began.
+    /// The most recently started round.
     current: Round,
-    /// The last round that a majority answered.
+    /// The latest round that a majority has acknowledged.
     confirmed: Round,
-    /// The time at which the confirmed round began.
+    /// The start time of the confirmed round.
     confirmed_start: Instant,
-    /// The rounds after it, with the times at which they began.
+    /// The unconfirmed rounds and their start times.
     open: VecDeque<(Round, Instant)>,
-    /// Whether a read waits for a round that has not begun.
+    /// Whether a read is waiting for a round that has not started yet.
     requested: bool,
 }
 
@@ -42,12 +42,12 @@ impl ReadIndexRounds {
         self.current
     }
 
-    /// Returns the time from which on a majority is known to block its votes for us.
+    /// Returns the start of the lease. From that time on, a majority is known to reject other candidates.
     pub(super) const fn lease_start(&self) -> Instant {
         self.confirmed_start
     }
 
-    /// Returns what decides whether reads may be answered, and votes given.
+    /// Returns the part of the state that affects reads and votes, with times relative to `present`.
     pub(super) fn relative(&self, present: Present) -> impl Serialize + use<> {
         let Self { current, confirmed, confirmed_start, open, requested } = self;
         let open: Vec<_> = open.iter().map(|(round, start)| (*round, present.age(*start))).collect();
@@ -70,7 +70,7 @@ impl ReadIndexRounds {
 }
 
 impl Raft {
-    /// Begins a round: asks all peers to confirm that we lead.
+    /// Starts a round by sending a heartbeat to every peer.
     pub(super) fn begin_round(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let round = leader.rounds.begin(self.now);
@@ -85,21 +85,21 @@ impl Raft {
         self.confirm_rounds();
     }
 
-    pub(super) fn handle_heartbeat_reply(&mut self, from: PeerId, round: Round, hampered: bool) {
+    pub(super) fn handle_heartbeat_reply(&mut self, from: PeerId, round: Round, unfit_to_lead: bool) {
         let retry_timeout = self.retry_timeout();
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.progress.get_mut(&from) else { return };
-        progress.able = !hampered;
+        progress.able = !unfit_to_lead;
         if round > progress.round && round <= leader.rounds.current {
             let was_in_transit = progress.may_be_in_transit();
             progress.round = round;
-            // A late reply means that the link has a queue. The messages ahead of the heartbeat have only just arrived,
-            // and the follower acknowledges them after its disk write.
+            // A late reply means that the link is congested. The messages sent before the heartbeat have only just
+            // arrived, so give the follower time to write and acknowledge them.
             if was_in_transit && !progress.may_be_in_transit() && round < leader.rounds.current {
                 progress.restart_timeout(self.now, retry_timeout);
             }
             self.confirm_rounds();
-            // Messages that were sent before that heartbeat and are still unacknowledged were lost.
+            // Any message that was sent before this heartbeat and is still unacknowledged has been lost.
             self.retry_stalled();
         }
     }
@@ -115,15 +115,17 @@ impl Raft {
         leader.rounds.confirm(confirmed);
     }
 
-    /// Returns the round that, once confirmed, proves that this server leads now; `None` if it does not lead. The round
-    /// begins with [`begin_requested_round`](Self::begin_requested_round), once for all reads of a batch.
+    /// Requests a read-index round and returns its number, or `None` if this server is not the leader. When a majority
+    /// confirms the round, this server is known to have been the leader at the time of this call.
+    ///
+    /// [`begin_requested_round`](Self::begin_requested_round) starts a single round for all reads in a batch.
     pub fn request_read_index(&mut self) -> Option<Round> {
         let Role::Leader(leader) = &mut self.role else { return None };
         leader.rounds.requested = true;
         Some(leader.rounds.current.next())
     }
 
-    /// Begins the round that reads of this batch requested, if any. Must be called before [`Raft::poll_ready`].
+    /// Starts a round if a read in this batch has requested one. Must be called before [`Raft::poll_ready`].
     pub fn begin_requested_round(&mut self) {
         let is_early = self.chooses_rarely(32);
         if let Role::Leader(leader) = &self.role
@@ -133,11 +135,12 @@ impl Raft {
         }
     }
 
-    /// Returns the last round that a majority answered; `None` if this server does not lead, or does not yet know what
-    /// is committed.
+    /// Returns the latest round that a majority has acknowledged. Returns `None` if this server is not the leader or
+    /// has not yet applied an entry from its own term.
     ///
-    /// A leader knows that only once an entry of its own term is committed (thesis 6.4). It must be applied, too: that
-    /// very entry may commit what former leaders acknowledged, and a read of the same batch must not miss it.
+    /// A leader knows the true commit index only after it commits an entry from its own term (thesis 6.4). That entry
+    /// must also be applied. Committing the entry can also commit writes that earlier leaders have acknowledged. A read
+    /// in the same batch must see those writes.
     #[must_use]
     pub fn confirmed_round(&self) -> Option<Round> {
         match &self.role {
@@ -146,8 +149,8 @@ impl Raft {
         }
     }
 
-    /// Returns the index of the first entry of the term in which this server leads; `None` if it does not lead. Once
-    /// that entry is applied, so is every write that was ever acknowledged to a client.
+    /// Returns the index of this leader's first entry in its term, or `None` if this server is not the leader. Once
+    /// that entry is applied, the state includes every write that earlier leaders acknowledged to clients.
     #[must_use]
     pub fn term_start_index(&self) -> Option<Index> {
         match &self.role {
@@ -156,12 +159,13 @@ impl Raft {
         }
     }
 
-    /// Returns the end of the leader lease, until which reads may be answered without asking the peers. It is
-    /// [`Instant::NEVER`] (no end) on the only voter of a cluster, and [`Instant::ZERO`] (no lease) on a follower.
+    /// Returns the end of the leader lease. Until then, the leader may serve reads without contacting its peers.
+    ///
+    /// Returns [`Instant::NEVER`] if the leader is the only voter, and [`Instant::ZERO`] if this server has no lease.
     #[must_use]
     pub fn lease_until(&self) -> Instant {
         let Role::Leader(leader) = &self.role else { return Instant::ZERO };
-        // For the reason given at `confirmed_round`.
+        // A leader must apply an entry from its own term before it serves reads. See `confirmed_round`.
         if self.log.applied() < leader.term_start {
             return Instant::ZERO;
         }
@@ -174,7 +178,7 @@ impl Raft {
         leader.rounds.confirmed_start + self.config.lease()
     }
 
-    /// Returns the known leader with its address.
+    /// Returns the ID and address of the leader, if known.
     #[must_use]
     pub fn leader_address(&self) -> Option<(PeerId, std::net::SocketAddr)> {
         let leader = self.leader?;
@@ -189,8 +193,8 @@ mod tests {
     use lictor_base::id::{Index, Term, WriteSeq};
     use lictor_base::rng::Rng;
 
-    /// If nothing of a server is durable, a crash turns it into a new server that may vote for anyone. So it must not
-    /// be part of a lease.
+    /// A server without durable state restarts as a new server after a crash, and may then vote for any candidate. It
+    /// must therefore not count towards a lease.
     #[test]
     fn new_server_confirms_no_leader_before_a_durable_write() {
         let members = (1..=3).map(|n| (PeerId::numbered(n), "127.0.0.1:8300".parse().unwrap()));
@@ -214,7 +218,7 @@ mod tests {
         assert_eq!(std::iter::from_fn(|| raft.poll_message()).count(), 0);
         raft.handle_persisted(now, WriteSeq(2));
         assert_eq!(std::iter::from_fn(|| raft.poll_message()).count(), 1);
-        // Later it answers at once, though its disk may be busy: after a crash it observes the vote block.
+        // Later replies do not wait for the disk, because the server now blocks votes after a restart.
         raft.handle_message(now, PeerId::numbered(1), heartbeat(2));
         assert_eq!(std::iter::from_fn(|| raft.poll_message()).count(), 1);
     }

@@ -1,41 +1,42 @@
-//! The state of a server with times relative to its clock, by which a search through many orders of events recognises
-//! a state that it has seen.
+//! Encodes a server's state with times relative to its clock. The model checker in `tests/orders` uses the encoding to
+//! recognize states that it has already visited.
 
 use super::{Entry, Leader, Raft, Role};
 use lictor_base::codec;
 use lictor_base::id::Index;
 use lictor_base::time::{Duration, Instant};
 
-/// The point to which times are relative.
+/// The reference point for relative times.
 #[derive(Clone, Copy)]
 pub(super) struct Present {
     now: Instant,
-    /// The age above which nothing differs any more.
+    /// The cap on ages. All times that are older than this are treated as equal.
     oldest: Duration,
 }
 
 impl Present {
-    /// Returns the time until a deadline; zero once it has passed.
+    /// Returns the time until `deadline`, or zero if it has passed.
     pub(super) const fn until(self, deadline: Instant) -> Duration {
         deadline.since(self.now)
     }
 
-    /// Returns the time that has passed since `start`, or the greatest age that matters.
+    /// Returns the time since `start`, capped at the maximum age.
     pub(super) fn age(self, start: Instant) -> Duration {
         self.now.since(start).min(self.oldest)
     }
 }
 
 impl Raft {
-    /// Encodes all that decides what this server does next, with times relative to the latest input.
+    /// Encodes all state that determines this server's future behavior, with times relative to the latest input.
     ///
-    /// If two servers have the same encoding and the same options, they answer the same inputs alike, but for what they
-    /// draw at random: that is nothing if [`election_spread`](crate::Options::election_spread) is zero. Times more than
-    /// an election timeout ago count as equal, though snapshot transfers do tell them apart.
+    /// Two servers with the same encoding and options respond identically to the same inputs, apart from random
+    /// choices. There are no random choices if [`election_spread`](crate::Options::election_spread) is zero. The
+    /// encoding is inexact in one respect: it treats all times older than one election timeout as equal, although
+    /// snapshot transfers distinguish such times.
     #[must_use]
     pub fn encode_relative(&self) -> Vec<u8> {
         let present = Present { now: self.now, oldest: self.config.election_timeout };
-        let Self { id, term, vote, log, membership, stable, role, leader, hampered, outbox, pieces, .. } = self;
+        let Self { id, term, vote, log, membership, stable, role, leader, unfit_to_lead, outbox, pieces, .. } = self;
         let entries: Vec<&Entry> = log.from(Index(0)).collect();
         let log = (log.base(), entries, log.commit(), log.applied());
         let (pre_votes, votes, leading) = match role {
@@ -52,11 +53,19 @@ impl Raft {
             let rounds = (rounds.relative(present), present.until(*next_heartbeat));
             (progress, rounds, *term_start, leader.snapshot_transfers, transfer, leader.lease_given_up)
         });
-        // A leader has neither of these deadlines: it sets them when it steps down.
+        // A leader does not use these deadlines, and resets both when it steps down.
         let deadlines = (!self.is_leader())
             .then(|| (present.until(self.election_deadline), present.until(self.votes_blocked_until)));
         let role = (pre_votes, votes, leading, deadlines);
-        codec::encode(&((id, term, vote, leader, hampered), log, membership, stable.relative(), role, outbox, pieces))
+        codec::encode(&(
+            (id, term, vote, leader, unfit_to_lead),
+            log,
+            membership,
+            stable.relative(),
+            role,
+            outbox,
+            pieces,
+        ))
     }
 }
 
@@ -68,7 +77,7 @@ mod tests {
     use lictor_base::rng::Rng;
 
     #[test]
-    fn encoding_tells_how_long_ago_and_not_when() {
+    fn encoding_depends_only_on_relative_times() {
         let members = (1..=3).map(|n| (PeerId::numbered(n), "127.0.0.1:8300".parse().unwrap()));
         let members = Configuration::new(members);
         let started = |millis, seq| {

@@ -1,9 +1,9 @@
-//! Replication: how the leader's entries reach the followers' logs, and when they are committed.
+//! Log replication: sending the leader's entries to the followers, and deciding when entries are committed.
 //!
-//! The leader sends each follower the entries that it lacks, a window of messages at a time, without waiting for
-//! answers ([`progress`](crate::progress)). A follower appends entries only behind one that it shares with the leader,
-//! and acknowledges them once they are durable. The leader commits what a majority has on disk, if it belongs to its
-//! own term (thesis 3.5, 3.6.2).
+//! The leader sends each follower its missing entries, and pipelines a limited window of messages (see
+//! [`progress`](crate::progress)). A follower appends entries only if its preceding entry matches the leader's. It
+//! acknowledges the entries once they are durable. The leader commits an entry from its own term once a majority has
+//! the entry on disk (thesis 3.5, 3.6.2).
 
 use super::log::{Entry, Payload, Position};
 use super::message::{Message, MessageKind};
@@ -13,8 +13,8 @@ use lictor_base::id::{Index, PeerId};
 use lictor_base::time::Duration;
 
 impl Raft {
-    /// Appends an entry to the leader's own log. It is sent and written when the batch is closed. Returns `None` if
-    /// this server does not lead.
+    /// Appends an entry to the leader's log. The entry is replicated and persisted when the batch ends. Returns `None`
+    /// if this server is not the leader.
     pub(super) fn append(&mut self, payload: Payload) -> Option<Position> {
         let Role::Leader(leader) = &mut self.role else { return None };
         let entry = Entry { index: self.log.last().index.next(), term: self.term, payload };
@@ -25,28 +25,28 @@ impl Raft {
         Some(position)
     }
 
-    /// Returns how long to wait for an answer before a message is repeated.
+    /// Returns how long to wait for a reply before resending a message.
     pub(super) fn retry_timeout(&self) -> Duration {
         self.config.election_timeout / 2
     }
 
-    /// Sends every follower the entries that it lacks, as far as its window allows.
+    /// Sends each follower its missing entries, as far as the follower's window allows.
     pub(super) fn send_appends(&mut self) {
         let retry_timeout = self.retry_timeout();
-        // A single entry fits into any message.
-        let most_bytes = if self.chooses_rarely(8) { 1 } else { self.config.append_bytes };
+        // A limit of one byte yields one entry per message.
+        let max_bytes = if self.chooses_rarely(8) { 1 } else { self.config.append_bytes };
         let Role::Leader(leader) = &mut self.role else { return };
         let (last, commit) = (self.log.last().index, self.log.commit());
         for (peer, progress) in &mut leader.progress {
             while progress.may_send(last, self.now, &self.config) && !progress.awaits_probe() {
                 let prev_index = progress.next().prev();
                 let Some(term) = self.log.term(prev_index) else {
-                    // The entries that it needs were compacted.
+                    // The entries that the follower needs have been compacted.
                     progress.need_snapshot();
                     break;
                 };
                 let prev = Position { index: prev_index, term };
-                let entries = self.log.batch(progress.next(), most_bytes);
+                let entries = self.log.batch(progress.next(), max_bytes);
                 let sent_to = entries.last().map_or(prev_index, |entry| entry.index);
                 progress.sent(sent_to, entries.iter().map(Entry::size).sum(), self.now, retry_timeout);
                 progress.commit_told = commit;
@@ -55,7 +55,7 @@ impl Raft {
                     Message { term: self.term, kind: MessageKind::Append { prev, entries, commit } },
                 ));
             }
-            // A follower that has all entries still has to learn that they are committed.
+            // A follower that has all entries still needs to learn the new commit index.
             if progress.commit_told < commit.min(progress.matched()) {
                 progress.commit_told = commit.min(progress.matched());
                 let kind = MessageKind::Heartbeat { commit: progress.commit_told, round: leader.rounds.current() };
@@ -64,7 +64,7 @@ impl Raft {
         }
     }
 
-    /// Falls back to what followers have acknowledged where nothing came of later messages.
+    /// Rewinds the progress of each stalled follower to its last acknowledged state, so that lost messages are resent.
     pub(super) fn retry_stalled(&mut self) {
         let retry_timeout = self.retry_timeout();
         let Role::Leader(leader) = &mut self.role else { return };
@@ -78,7 +78,7 @@ impl Raft {
             return;
         }
         if prev.index < self.log.commit() {
-            // This is an old message. Committed entries are the same on all servers, so we can acknowledge those.
+            // The message is stale. Committed entries are identical on all servers, so it is safe to acknowledge them.
             lictor_base::reached!("a follower receives entries that it has committed");
             let kind = MessageKind::Appended { matched: self.log.commit() };
             self.stable.send_when_durable(leader, Message { term: self.term, kind });
@@ -90,7 +90,7 @@ impl Raft {
             return;
         }
         if !are_contiguous(prev, &entries) || entries.last().is_some_and(|last| last.term > self.term) {
-            // No correct leader sends this, but it is not worth a panic.
+            // A correct leader never sends such entries. Drop the message rather than panic.
             return;
         }
         let matched = entries.last().map_or(prev.index, |entry| entry.index);
@@ -104,8 +104,8 @@ impl Raft {
         self.stable.send_when_durable(leader, Message { term: self.term, kind: MessageKind::Appended { matched } });
     }
 
-    /// Forgets what a follower has confirmed, because another machine speaks for it from now on. If that is a copy of its disk, or if
-    /// it was one before, the log there may be shorter.
+    /// Resets a follower's progress because a different machine now uses the follower's ID. One machine's disk may be a
+    /// copy of the other's, so the new machine may lack entries that the old machine acknowledged.
     pub fn forget_follower(&mut self, id: PeerId) {
         let last = self.log.last().index;
         let Role::Leader(leader) = &mut self.role else { return };
@@ -134,7 +134,7 @@ impl Raft {
     pub(super) fn handle_rejected(&mut self, from: PeerId, prev: Index, hint: Position) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.progress.get_mut(&from) else { return };
-        // Our last entry that the follower may share. This skips whole terms on our side, too.
+        // Find our last entry that may match the follower's log. This also skips whole terms in our own log.
         let agreement = self.log.agreement_hint(hint);
         progress.rejected(prev, agreement.index);
     }
@@ -143,19 +143,19 @@ impl Raft {
         if !self.accept_leader(leader) {
             return;
         }
-        // The leader names no index beyond what it knows this server to have, durable and the same as its own.
+        // The leader caps `commit` at this server's match index, so these entries are durable and match the leader's.
         self.advance_commit(commit.min(self.log.last().index));
-        let reply = MessageKind::HeartbeatReply { round, hampered: self.hampered };
+        let reply = MessageKind::HeartbeatReply { round, hampered: self.unfit_to_lead };
         if self.stable.is_anything_durable() {
             self.send(leader, reply);
         } else {
-            // After a crash we would be a new server that knows of no vote block (see `Raft::new`).
+            // Without durable state, a crash would make this server forget to block votes (see `Raft::new`).
             self.stable.send_when_durable(leader, Message { term: self.term, kind: reply });
         }
     }
 
-    /// Commits the entries that a majority has on disk (thesis 3.5), if the last of them belongs to our own term
-    /// (thesis 3.6.2).
+    /// Commits the entries that a majority has on disk (thesis 3.5). The last of these entries must be from the current
+    /// term (thesis 3.6.2).
     pub(super) fn maybe_commit(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let matched = self.membership.latest().voters().map(|id| match leader.progress.get(&id) {
@@ -177,12 +177,14 @@ impl Raft {
 
     fn advance_commit(&mut self, to: Index) {
         self.log.advance_commit(to);
-        // A snapshot names the members as of the applied index, which may be lower.
+        // Use the applied index, although it may be lower than the commit index. A snapshot records the configuration
+        // at the applied index.
         self.membership.committed(self.log.applied());
     }
 }
 
-/// Returns whether these entries can follow `prev` in a log: without a gap, and with terms that do not decrease.
+/// Returns whether `entries` can follow `prev` in a log: their indexes must be contiguous and their terms must not
+/// decrease.
 fn are_contiguous(prev: Position, entries: &[Entry]) -> bool {
     let before = std::iter::once(prev).chain(entries.iter().map(Entry::position));
     before.zip(entries).all(|(before, entry)| entry.index == before.index.next() && entry.term >= before.term)

@@ -1,17 +1,20 @@
-//! Snapshots and log compaction, as far as consensus is concerned.
+//! Raft's part in snapshots and log compaction.
 //!
-//! The owner takes snapshots of its state machine, stores them, and then lets [`Raft::compact`] remove the entries that
-//! they cover. [`Raft::snapshot_meta`] returns what has to be stored with a snapshot. Between snapshots, [`Raft::trim`]
-//! keeps the log in memory small.
+//! The application takes and stores a snapshot of its state machine, then calls [`Raft::compact`] to remove the entries
+//! that the snapshot covers. [`Raft::snapshot_meta`] returns the metadata to store with the snapshot. Between
+//! snapshots, [`Raft::trim`] limits the size of the in-memory log.
 //!
-//! A follower whose next entry was compacted gets a snapshot. The leader sends it in pieces, a window of them at a
-//! time, and the follower acknowledges those that are on its disk. Lost pieces are sent again from where the follower
-//! stands. Heartbeats and entries for other followers do not wait for a transfer, so it may take any time. The pieces
-//! come from the leader's owner ([`Raft::poll_snapshot`], [`Raft::send_piece`]) and go to the follower's owner
-//! ([`Raft::take_pieces`], [`Raft::install`]).
+//! A follower that needs a compacted entry receives a snapshot instead. The leader sends the snapshot in chunks, with a
+//! window of chunks in flight, and the follower acknowledges the chunks that are on its disk. After a loss, the
+//! transfer resumes at the first unacknowledged chunk. A transfer may take any amount of time, because it does not
+//! block heartbeats or replication to other followers.
 //!
-//! The leader keeps the entries behind a snapshot for its receiver, up to a fixed size plus the size of the snapshot. A link that
-//! is faster than the writers carries more of the snapshot than the log grows meanwhile, so such a follower needs only one.
+//! On the leader, the application supplies the chunks with [`Raft::poll_snapshot`] and [`Raft::send_piece`]. On the
+//! follower, it consumes them with [`Raft::take_pieces`] and [`Raft::install`].
+//!
+//! During a transfer, the leader retains the entries that follow the snapshot. The total size of these entries may
+//! reach a fixed limit plus the snapshot's size. If the link transfers data faster than clients write it, the log grows
+//! by less than the snapshot's size during the transfer. The follower then needs only one snapshot.
 
 use std::sync::Arc;
 
@@ -24,42 +27,42 @@ use super::{Raft, Role};
 use lictor_base::id::{Index, PeerId};
 use lictor_base::time::Duration;
 
-/// The description of a snapshot that raft needs (thesis 5.1).
+/// The metadata that raft needs about a snapshot (thesis 5.1).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotMeta {
-    /// The last entry that the snapshot covers. The log continues behind it.
+    /// The position of the last entry that the snapshot covers. The log continues after it.
     pub position: Position,
-    /// The members as of that entry. The entry that named them may be compacted.
+    /// The configuration at `position`. The snapshot stores it because the configuration's log entry may be compacted.
     pub configuration: Configuration,
-    /// The index of the entry that named them.
+    /// The index of the log entry that contained `configuration`.
     pub configuration_index: Index,
 }
 
-/// A request of a leader to its owner, for a follower that needs a snapshot.
+/// A request for snapshot data. The leader asks the application for this data in order to send it to a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotRequest {
-    /// Asks for a snapshot for this peer: see [`Raft::begin_transfer`].
+    /// Requests a new snapshot for this peer. Respond with [`Raft::begin_transfer`].
     Begin(PeerId),
-    /// Asks for a piece of the snapshot in transfer: see [`Raft::send_piece`].
+    /// Requests a chunk of the snapshot that is being transferred. Respond with [`Raft::send_piece`].
     Piece {
-        /// The receiver.
+        /// The follower that receives the chunk.
         peer: PeerId,
-        /// The number of the piece, from 0.
+        /// The zero-based number of the chunk.
         number: u32,
-        /// The number of pieces that are acknowledged. They will not be asked for again.
+        /// The number of chunks that the follower has acknowledged. These chunks will not be requested again.
         acked: u32,
     },
 }
 
-/// The most entries that one call of [`Raft::compact`] or [`Raft::trim`] removes.
-const MAX_COMPACTED_AT_ONCE: u64 = 4096;
+/// The maximum number of entries that one call to [`Raft::compact`] or [`Raft::trim`] removes.
+const MAX_COMPACTED_PER_CALL: u64 = 4096;
 
-/// The number of election timeouts after which a silent follower holds back no compaction, and its snapshot transfer is
-/// aborted.
+/// How long a follower may stay silent, in election timeouts. After that, the follower no longer holds back compaction,
+/// and its snapshot transfer is aborted.
 const SILENT_ELECTION_TIMEOUTS: u32 = 10;
 
 impl Raft {
-    /// Returns the description of a snapshot of the state as it is applied now.
+    /// Returns the metadata for a snapshot of the currently applied state.
     #[must_use]
     pub fn snapshot_meta(&self) -> SnapshotMeta {
         let position = self.applied();
@@ -67,7 +70,7 @@ impl Raft {
         SnapshotMeta { position, configuration: Configuration::clone(configuration), configuration_index }
     }
 
-    /// Returns the next request for a follower that needs a snapshot, with at most `window` pieces in flight to each.
+    /// Returns the next request for snapshot data, if any. At most `window` chunks are kept in flight to each follower.
     #[must_use]
     pub fn poll_snapshot(&self, window: u32) -> Option<SnapshotRequest> {
         let Role::Leader(leader) = &self.role else { return None };
@@ -87,15 +90,15 @@ impl Raft {
         })
     }
 
-    /// Returns the position of the snapshot in transfer to `peer`, if there is one.
+    /// Returns the position of the snapshot that is being sent to `peer`, if any.
     #[must_use]
     pub fn snapshot_in_transfer(&self, peer: PeerId) -> Option<Position> {
         let Role::Leader(leader) = &self.role else { return None };
         Some(leader.progress.get(&peer)?.snapshot()??.position)
     }
 
-    /// Begins to send `peer` a snapshot that ends at `position`, which is applied. `None` aborts the transfer in
-    /// progress.
+    /// Starts sending a snapshot to `peer`. The snapshot ends at `position`, which must already be applied. Passing
+    /// `None` aborts the transfer in progress.
     pub fn begin_transfer(&mut self, peer: PeerId, position: Option<Position>) {
         let now = self.now;
         if let Role::Leader(leader) = &mut self.role
@@ -106,7 +109,7 @@ impl Raft {
         }
     }
 
-    /// Sends the piece that [`poll_snapshot`](Self::poll_snapshot) asked for.
+    /// Sends the chunk that [`poll_snapshot`](Self::poll_snapshot) requested.
     pub fn send_piece(&mut self, peer: PeerId, number: u32, bytes: bytes::Bytes, last: bool) {
         let (now, term) = (self.now, self.term);
         let Role::Leader(leader) = &mut self.role else { return };
@@ -132,7 +135,7 @@ impl Raft {
             return;
         }
         if piece.snapshot.index <= self.log.commit() {
-            // We have all that the snapshot covers, and perhaps more: it must not replace that.
+            // The committed log already covers the snapshot, so installing it could only lose entries.
             let kind = MessageKind::Appended { matched: self.log.commit() };
             self.stable.send_when_durable(leader, Message { term: self.term, kind });
             return;
@@ -140,28 +143,29 @@ impl Raft {
         self.pieces.push((leader, piece));
     }
 
-    /// Returns the pieces that arrived, each with the leader that sent it. Pieces from the leader of an earlier term no
-    /// longer count.
+    /// Takes the received snapshot chunks, each paired with the leader that sent it. Chunks from earlier terms have
+    /// been discarded.
     pub fn take_pieces(&mut self) -> Vec<(PeerId, Piece)> {
         std::mem::take(&mut self.pieces)
     }
 
-    /// Tells the leader that all pieces of its transfer before `next` are on our disk, and which piece has not arrived although a
-    /// later one has.
+    /// Acknowledges snapshot chunks to the leader. In the transfer `transfer`, all chunks before `next` are on disk.
+    /// `missing` is the number of a chunk that is still missing although a later chunk has arrived.
     pub fn acknowledge_pieces(&mut self, leader: PeerId, transfer: u64, next: u32, missing: Option<u32>) {
         if self.leader == Some(leader) && !self.is_leader() {
             self.send(leader, MessageKind::PieceReply { transfer, next, missing });
         }
     }
 
-    /// Replaces the log with a snapshot that is complete and durable on our disk (thesis 5.3). Returns whether it did:
-    /// the log stays if this server has advanced beyond the snapshot in the meantime.
+    /// Replaces the log with a received snapshot, which must be complete and durable (thesis 5.3). If this server has
+    /// advanced beyond the snapshot in the meantime, keeps the log and returns `false`.
     pub fn install(&mut self, meta: &SnapshotMeta) -> bool {
         let position = meta.position;
         if self.is_leader() || position.index <= self.log.commit() || position.term > self.term {
             return false;
         }
-        // Servers that were asked for a vote before were told of another log, and perhaps by other members.
+        // Abandon any election in progress. Its vote requests were based on a different log, and possibly on a
+        // different configuration.
         self.role = Role::Follower;
         let follows = self.log.install(position);
         self.membership.installed(meta, follows);
@@ -173,11 +177,11 @@ impl Raft {
         true
     }
 
-    /// Compacts the log: removes entries up to `snapshot`, which a durable snapshot covers. Returns whether there is
-    /// more to remove: a call removes only so many entries that it does not take long.
+    /// Removes log entries up to the index `snapshot`. A durable snapshot must cover these entries. To bound latency,
+    /// each call removes only a limited number of entries. Returns whether more entries remain to be removed.
     ///
-    /// The last `trailing` entries stay, and so do those that a lagging follower needs, within `kept_bytes` plus the size of
-    /// the snapshot that it was sent.
+    /// Keeps the last `trailing` entries. Also keeps the entries that a lagging follower needs, up to a size limit. The
+    /// limit is `kept_bytes` plus the size of the snapshot sent to that follower.
     pub fn compact(&mut self, snapshot: Index, trailing: u64, kept_bytes: usize) -> bool {
         let kept_bytes = self.with_snapshot_bytes(kept_bytes);
         let mut from = Index(snapshot.0.saturating_sub(trailing)).next();
@@ -186,18 +190,21 @@ impl Raft {
         }
         let up_to = from.prev().min(self.log.applied());
         let base = self.log.base().index;
-        let now = up_to.min(Index(base.0.saturating_add(MAX_COMPACTED_AT_ONCE)));
+        let now = up_to.min(Index(base.0.saturating_add(MAX_COMPACTED_PER_CALL)));
         if now > base {
             self.log.compact(now);
         }
         now < up_to
     }
 
-    /// Removes the oldest entries from memory, up to `applied` at most, while all take more than `bytes`. Returns whether there
-    /// may be more to remove. They are on the disk, for a restart; a follower that comes to need them gets a snapshot of the
-    /// state machine as it is then.
+    /// Evicts the oldest entries from memory until the log fits into `bytes`. Entries after `applied` are never
+    /// evicted. Returns whether there may be more entries to evict.
     ///
-    /// Entries that a lagging follower needs stay, within `kept_bytes` plus the size of the snapshot that it was sent.
+    /// Evicted entries remain on disk for a restart. A follower that needs them later receives a fresh snapshot
+    /// instead.
+    ///
+    /// Keeps the entries that a lagging follower needs, up to a size limit. The limit is `kept_bytes` plus the size of
+    /// the snapshot sent to that follower.
     pub fn trim(&mut self, applied: Index, bytes: usize, kept_bytes: usize) -> bool {
         let mut left = self.log.bytes();
         if left <= bytes {
@@ -205,8 +212,8 @@ impl Raft {
         }
         let (base, needed) = (self.log.base().index, self.needed_by_followers());
         let kept_bytes = self.with_snapshot_bytes(kept_bytes);
-        let at_once = Index(base.0.saturating_add(MAX_COMPACTED_AT_ONCE));
-        let most = applied.min(self.log.applied()).min(self.stable.durable()).min(at_once);
+        let call_limit = Index(base.0.saturating_add(MAX_COMPACTED_PER_CALL));
+        let most = applied.min(self.log.applied()).min(self.stable.durable()).min(call_limit);
         let mut up_to = base;
         for entry in self.log.from(base.next()).take_while(|entry| entry.index <= most) {
             if left <= bytes || left <= kept_bytes && needed.is_some_and(|needed| entry.index >= needed) {
@@ -216,11 +223,11 @@ impl Raft {
             up_to = entry.index;
         }
         self.log.compact(up_to);
-        up_to == at_once
+        up_to == call_limit
     }
 
-    /// Returns the first entry that a follower needs which has answered lately; `None` if there is none, or this server does not
-    /// lead.
+    /// Returns the lowest index that any responsive follower still needs. Returns `None` if there is no such follower
+    /// or this server is not the leader.
     fn needed_by_followers(&self) -> Option<Index> {
         let Role::Leader(leader) = &self.role else { return None };
         let timeout = self.silence_timeout();
@@ -228,7 +235,8 @@ impl Raft {
         alive.map(super::Progress::needs_from).min()
     }
 
-    /// Adds the size of the largest snapshot from which a follower is catching up.
+    /// Returns `kept_bytes` plus the size of the largest snapshot that was sent to a follower. Only followers that are
+    /// still catching up count.
     fn with_snapshot_bytes(&self, kept_bytes: usize) -> usize {
         let Role::Leader(leader) = &self.role else { return kept_bytes };
         kept_bytes.saturating_add(leader.progress.values().map(super::Progress::snapshot_bytes).max().unwrap_or(0))
@@ -238,13 +246,13 @@ impl Raft {
         self.config.election_timeout * SILENT_ELECTION_TIMEOUTS
     }
 
-    /// Returns the address of `id`, or its last one if it was a member before.
+    /// Returns the address of `id`. For a former member, returns the last known address.
     #[must_use]
     pub fn address(&self, id: PeerId) -> Option<std::net::SocketAddr> {
         self.membership.address(id)
     }
 
-    /// Returns the members that the operator forces, as long as they are not in the log.
+    /// Returns the configuration that the operator has forced, unless a newer log entry has superseded it.
     #[must_use]
     pub fn forced_members(&self) -> Option<&Arc<Configuration>> {
         self.membership.forced()

@@ -1,7 +1,8 @@
-//! The boundary between memory and disk: what is durable, and which messages wait for that.
+//! Tracks which state is durable, and holds back the messages that must wait for the disk.
 //!
-//! A leader sends its entries while its own disk still writes them (thesis 10.2.1), and counts itself only once they
-//! are durable. Votes and acknowledgements leave only when what they promise is durable. This module tracks both sides.
+//! A leader replicates entries while it writes them to its own disk (thesis 10.2.1). The leader counts itself towards
+//! the quorum only once the entries are durable. Votes and acknowledgements are sent only after the state that they
+//! confirm is durable.
 
 use std::collections::VecDeque;
 
@@ -15,51 +16,55 @@ use lictor_base::id::{Index, PeerId, Term, WriteSeq};
 #[derive(Clone, Copy, Debug)]
 struct Pending {
     seq: WriteSeq,
-    /// The last entry that is durable, as it is now, once this write completes.
+    /// The last index that this write makes durable in the current log.
     covers: Index,
     hard_state: HardState,
 }
 
-/// The content of a write: what has changed since the last one.
+/// The state that has changed since the last write and must be persisted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnstableEntries {
-    /// Term, vote and commit index.
+    /// The term, vote and commit index to persist.
     pub hard_state: HardState,
-    /// The position of a snapshot that has replaced the log. The disk drops its log up to there, and all entries that
-    /// do not follow it.
+    /// The position of a newly installed snapshot, if any. The write must discard the stored log up to this position.
+    /// It must also discard later entries if they conflict with the snapshot.
     pub base: Option<Position>,
-    /// The index of the first entry to write. The write holds all entries from here to the end of the log, and they
-    /// replace what the disk has from here on.
+    /// The index of the first entry to write. The write contains all entries from this index to the end of the log, and
+    /// replaces any stored entries from this index onward.
     pub first: Index,
 }
 
-/// The state of raft's writes.
+/// The state of raft's disk writes and of the messages that wait for them.
 ///
-/// Invariants: `durable` ≤ `written` ≤ the last index of the log; `pending` is ordered by `seq`, all of them above
-/// `persisted`; a message in `waiting` is sent exactly once, after its write.
+/// Invariants:
+///
+/// - `durable` ≤ `written` ≤ the last index of the log.
+/// - `pending` is sorted by `seq`, and every `seq` is greater than `persisted`.
+/// - A message in `waiting` is sent exactly once, after its write completes.
 #[derive(Clone, Debug)]
 pub(super) struct Stable {
-    /// The last entry that was handed to the disk, as it is now.
+    /// The last index of the current log that has been submitted to the disk.
     written: Index,
-    /// The last entry that is durable, as it is now.
+    /// The last index of the current log that is durable.
     durable: Index,
-    /// The position of a snapshot that has replaced the log in memory, but not yet on disk.
+    /// The position of a newly installed snapshot. The snapshot has replaced the log in memory, but has not yet
+    /// replaced the log on disk.
     unstable_base: Option<Position>,
-    /// The hard state that was last handed to the disk.
+    /// The hard state that was last submitted to the disk.
     hard_state: HardState,
     /// The hard state that is durable.
     durable_hard_state: HardState,
     last_seq: WriteSeq,
     persisted: WriteSeq,
     pending: VecDeque<Pending>,
-    /// Messages to be sent once the write, and all before it, are durable.
+    /// The messages that wait for a write. Each message is sent once its write and all earlier writes are durable.
     waiting: VecDeque<(WriteSeq, PeerId, Message)>,
-    /// Messages of this batch that must wait for its write. They join `waiting` when the batch is closed.
+    /// The messages that must wait for the current batch's write. They move to `waiting` when the batch ends.
     deferred: Vec<(PeerId, Message)>,
 }
 
 impl Stable {
-    /// Creates the state after a start: everything that was recovered is durable.
+    /// Creates the state at startup, when everything recovered from disk is durable.
     #[must_use]
     pub(super) fn new(hard_state: HardState, last: Index, last_seq: WriteSeq) -> Self {
         Self {
@@ -76,7 +81,8 @@ impl Stable {
         }
     }
 
-    /// Returns what decides which messages wait for which writes. Writes are numbered from the last durable one.
+    /// Returns a description of which messages wait for which writes. The description numbers the writes relative to
+    /// the last durable write.
     pub(super) fn relative(&self) -> impl Serialize {
         let Self { written, durable, unstable_base, hard_state, durable_hard_state, .. } = self;
         let vote = |hard_state: &HardState| (hard_state.term, hard_state.vote);
@@ -94,40 +100,41 @@ impl Stable {
         self.durable
     }
 
-    /// Returns the number of the last write that is durable, as are all before it.
+    /// Returns the sequence number of the last durable write. All earlier writes are also durable.
     #[must_use]
     pub(super) const fn persisted_seq(&self) -> WriteSeq {
         self.persisted
     }
 
-    /// Returns whether a crash would leave anything of this server.
+    /// Returns whether this server has any durable state.
     #[must_use]
     pub(super) fn is_anything_durable(&self) -> bool {
         self.durable_hard_state.term > Term(0)
     }
 
-    /// Returns whether this term and vote survive a crash.
+    /// Returns whether the given term and vote are durable.
     #[must_use]
     pub(super) fn is_vote_durable(&self, term: Term, vote: PeerId) -> bool {
         self.durable_hard_state.term == term && self.durable_hard_state.vote == Some(vote)
     }
 
-    /// Sends `message` once all that this batch changes is durable.
+    /// Queues `message` to be sent once all changes in this batch are durable.
     pub(super) fn send_when_durable(&mut self, to: PeerId, message: Message) {
         self.deferred.push((to, message));
     }
 
-    /// Records that the suffix from `index` on was truncated and replaced.
+    /// Records that the entries from `index` onward were truncated and replaced.
     pub(super) fn truncated(&mut self, index: Index) {
         self.written = self.written.min(index.prev());
         self.durable = self.durable.min(index.prev());
-        // Writes in progress still bring the old entries to the disk, not their replacements.
+        // The writes in progress contain the old entries, not their replacements.
         for write in &mut self.pending {
             write.covers = write.covers.min(index.prev());
         }
     }
 
-    /// Records that a durable snapshot replaced the log up to `position`. The entries behind it stay if they follow it.
+    /// Records that a durable snapshot has replaced the log up to `position`. `follows` is `true` if the later entries
+    /// were kept.
     pub(super) fn installed(&mut self, position: Position, follows: bool) {
         if !follows {
             self.truncated(position.index.next());
@@ -138,7 +145,7 @@ impl Stable {
         self.unstable_base = Some(position);
     }
 
-    /// Returns what must be written, if anything. A new commit index alone is not worth a write.
+    /// Returns the state that must be written, if any. A change to the commit index alone does not trigger a write.
     #[must_use]
     pub(super) fn unstable(&self, hard_state: HardState, log: &Log) -> Option<UnstableEntries> {
         let due = self.written < log.last().index
@@ -147,7 +154,7 @@ impl Stable {
         due.then(|| UnstableEntries { hard_state, base: self.unstable_base, first: self.written.next() })
     }
 
-    /// Records that the batch's write leaves as number `seq`, with all that memory holds.
+    /// Records that the batch's write was submitted as `seq`. The write covers the entire in-memory state.
     pub(super) fn submitted(&mut self, seq: WriteSeq, hard_state: HardState, log: &Log) {
         assert!(seq > self.last_seq, "writes must be submitted in order: {seq} after {}", self.last_seq);
         self.last_seq = seq;
@@ -157,7 +164,8 @@ impl Stable {
         self.pending.push_back(Pending { seq, covers: self.written, hard_state });
     }
 
-    /// Closes the batch: deferred messages wait for the last write. If none is in progress, they join `outbox` at once.
+    /// Ends the batch. Deferred messages wait for the latest write, or move to `outbox` immediately if no write is in
+    /// progress.
     pub(super) fn close_batch(&mut self, outbox: &mut VecDeque<(PeerId, Message)>) {
         if self.persisted == self.last_seq {
             outbox.extend(self.deferred.drain(..));
@@ -167,7 +175,7 @@ impl Stable {
         }
     }
 
-    /// Records that all writes up to `seq` are durable, and moves the messages that waited for them to `outbox`.
+    /// Records that all writes up to `seq` are durable. Messages that were waiting for these writes move to `outbox`.
     pub(super) fn persisted(&mut self, seq: WriteSeq, outbox: &mut VecDeque<(PeerId, Message)>) {
         assert!(
             seq <= self.last_seq,
@@ -201,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn deferred_message_leaves_after_its_write() {
+    fn deferred_message_is_sent_after_its_write() {
         let (log, mut out) = (log(&[1, 1]), VecDeque::new());
         let mut stable = Stable::new(HardState::default(), Index(0), WriteSeq(0));
         stable.send_when_durable(PeerId::numbered(2), acknowledgement());
@@ -217,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn write_of_truncated_entries_leaves_replacements_undurable() {
+    fn write_of_truncated_entries_does_not_make_replacements_durable() {
         let mut out = VecDeque::new();
         let mut stable = Stable::new(HardState::default(), Index(0), WriteSeq(0));
         stable.submitted(WriteSeq(1), HardState::default(), &log(&[1, 1, 1]));

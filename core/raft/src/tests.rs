@@ -1,4 +1,4 @@
-//! Cases that the golden scripts cannot express: messages that no correct peer sends, and states between two steps.
+//! Tests that the golden scripts cannot express: messages that a correct peer never sends, and intermediate states.
 
 use super::*;
 use lictor_base::time::Duration;
@@ -26,7 +26,7 @@ fn message(term: u64, kind: MessageKind) -> Message {
     Message { term: Term(term), kind }
 }
 
-/// Returns server `n1` in term 5, with these voters and the log 1@1 2@3.
+/// Returns server `n1` in term 5, with `ids` as the voters. Its log has entry 1 from term 1 and entry 2 from term 3.
 fn server(ids: &[u64]) -> Raft {
     let start = InitialState {
         hard_state: HardState { term: Term(5), ..HardState::default() },
@@ -39,7 +39,7 @@ fn server(ids: &[u64]) -> Raft {
     Raft::new(peer(1), Options::default(), Rng::seeded(1), start, Instant::ZERO)
 }
 
-/// Closes batches whose writes are durable at once, and returns the messages.
+/// Ends batches and completes their writes until nothing is left to write. Returns the outgoing messages.
 fn settle(raft: &mut Raft) -> Vec<(PeerId, Message)> {
     let mut messages = Vec::new();
     loop {
@@ -53,7 +53,7 @@ fn settle(raft: &mut Raft) -> Vec<(PeerId, Message)> {
     }
 }
 
-/// Has `raft` elected in term 6 with the vote of `n2`, and returns the time.
+/// Elects `raft` as the leader of term 6 with the vote of `n2`, and returns the current time.
 fn elect(raft: &mut Raft) -> Instant {
     let now = raft.poll_timeout().unwrap();
     raft.handle_timeout(now);
@@ -65,8 +65,8 @@ fn elect(raft: &mut Raft) -> Instant {
     now
 }
 
-/// Only a cluster whose servers lost their disks has two leaders in a term. That must not stop the servers that still
-/// have theirs.
+/// A term can have two leaders only if some servers have lost their disks. That must not crash the servers whose disks
+/// are intact.
 #[test]
 fn second_leader_of_a_term_is_ignored() {
     let leader_messages = |term| {
@@ -98,7 +98,7 @@ fn second_leader_of_a_term_is_ignored() {
     }
 }
 
-/// Covers the ends of the number ranges.
+/// Sends messages with boundary values in their numeric fields.
 #[test]
 fn extreme_numbers_never_panic() {
     let far = position(u64::MAX, 6);
@@ -139,7 +139,8 @@ fn extreme_numbers_never_panic() {
     }
 }
 
-/// A leader is part of its own lease's quorum. Learning of a higher term does not change that.
+/// A leader belongs to the quorum that grants its lease. It remains part of that quorum even after it learns of a
+/// higher term.
 #[test]
 fn deposed_leader_observes_its_own_vote_block() {
     let mut raft = server(&[1, 2, 3]);
@@ -160,9 +161,10 @@ fn deposed_leader_observes_its_own_vote_block() {
     assert_eq!(ask(start + timeout), Some(peer(3)));
 }
 
-/// One that lags may not catch up while the transfer lasts, and would be chosen again and again.
+/// The leader must not choose a lagging follower. Such a follower may not catch up before the transfer times out, and
+/// every retry would choose it again.
 #[test]
-fn hampered_leader_hands_over_to_the_longest_log() {
+fn unfit_leader_hands_over_to_the_most_up_to_date_follower() {
     let mut raft = server(&[1, 2, 3]);
     let now = elect(&mut raft);
     let last = raft.log().last().index;
@@ -171,14 +173,14 @@ fn hampered_leader_hands_over_to_the_longest_log() {
         let round = lictor_base::id::Round(1);
         raft.handle_message(now, peer(from), message(6, MessageKind::HeartbeatReply { round, hampered: false }));
     }
-    assert_eq!(raft.hand_over_if_hampered(), None);
-    raft.set_hampered(true);
-    assert_eq!(raft.hand_over_if_hampered(), Some(peer(3)));
+    assert_eq!(raft.transfer_if_unfit_to_lead(), None);
+    raft.set_unfit_to_lead(true);
+    assert_eq!(raft.transfer_if_unfit_to_lead(), Some(peer(3)));
     assert!(settle(&mut raft).contains(&(peer(3), message(6, MessageKind::TimeoutNow))));
 }
 
-/// The votes were requested by other members and on the strength of another log, so they must not be counted with new
-/// ones.
+/// Installing a snapshot ends a candidacy. The candidate requested its votes with a different configuration and log, so
+/// those votes must not be combined with new votes.
 #[test]
 fn installed_snapshot_ends_a_candidacy() {
     let mut raft = server(&[1, 2, 3, 4, 5]);
@@ -197,9 +199,9 @@ fn installed_snapshot_ends_a_candidacy() {
     assert_eq!((raft.status().role, raft.log().last()), ("follower", position(7, 5)));
 }
 
-/// A snapshot covers what is applied, which may be less than what is committed.
+/// A snapshot covers the applied entries, which may be fewer than the committed entries.
 #[test]
-fn snapshot_names_the_members_as_of_the_applied_index() {
+fn snapshot_records_the_configuration_at_the_applied_index() {
     let mut raft = server(&[1, 2, 3]);
     let later = members(&[1, 2]);
     let entries = vec![entry(3, 5, Payload::Configuration(later.clone()))];
@@ -218,7 +220,7 @@ fn snapshot_names_the_members_as_of_the_applied_index() {
     assert_eq!(raft.snapshot_meta().configuration, later);
 }
 
-/// Returns a message with a piece of a snapshot.
+/// Returns a message that carries a snapshot chunk.
 fn piece(term: u64, snapshot: Position) -> Message {
     message(
         term,
@@ -240,7 +242,7 @@ fn older_snapshot_does_not_replace_the_log() {
 }
 
 #[test]
-fn pieces_do_not_outlive_their_term() {
+fn snapshot_chunks_are_dropped_when_the_term_changes() {
     let mut raft = server(&[1, 2, 3]);
     let heartbeat = || MessageKind::Heartbeat { commit: Index(0), round: lictor_base::id::Round(1) };
     for (term, pieces) in [(6, 1), (7, 0)] {

@@ -1,11 +1,11 @@
 //! Leadership transfer (thesis 3.10).
 //!
-//! The leader stops accepting proposals, brings the target's log up to its own, and tells the target to begin a term at
-//! once. Voters ignore their vote block for such a candidate, because the leader has given up the lease that the block
-//! protects *before* it sent the request.
+//! The leader stops accepting proposals, brings the target's log up to date, and asks the target to start an election
+//! immediately. Voters may vote for the target even though they have recently heard from the leader. This is safe
+//! because the leader gives up its lease *before* it sends the request.
 //!
-//! The request may arrive at any later time. So the leader never takes a lease again in this term, even if the transfer
-//! seems to have failed: its reads then take a read-index round.
+//! The request can be delayed indefinitely. The leader therefore never uses a lease again in this term, even if the
+//! transfer appears to have failed. It serves reads through read-index rounds instead.
 
 use std::cmp::Reverse;
 
@@ -21,46 +21,69 @@ use lictor_base::time::Instant;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LeadershipTransfer {
     to: PeerId,
-    /// The time at which the leader gives up on the target, and leads on.
+    /// The time at which the leader aborts the transfer and resumes normal operation.
     deadline: Instant,
     timeout_now_sent: bool,
 }
 
 impl LeadershipTransfer {
-    /// Returns what decides how the transfer goes on.
+    /// Returns the state that determines how the transfer proceeds. Times in the result are relative to `present`.
     pub(super) fn relative(self, present: Present) -> impl Serialize {
         (self.to, present.until(self.deadline), self.timeout_now_sent)
     }
 }
 
 impl Raft {
-    /// Sets whether this server is hampered: something that Raft does not see keeps it from a leader's duty, such as a
-    /// full disk. It may still lead if there is nobody better, but others are preferred for a transfer.
-    pub const fn set_hampered(&mut self, hampered: bool) {
-        self.hampered = hampered;
+    /// Marks this server as fit or unfit to lead. Use this for problems that raft cannot see, such as a full disk. An
+    /// unfit server can still be the leader, but leadership transfers prefer other servers.
+    pub const fn set_unfit_to_lead(&mut self, unfit_to_lead: bool) {
+        self.unfit_to_lead = unfit_to_lead;
     }
 
-    /// Returns whether this server is hampered.
+    /// Returns whether this server is marked as unfit to lead.
+    #[must_use]
+    pub const fn is_unfit_to_lead(&self) -> bool {
+        self.unfit_to_lead
+    }
+
+    /// The former name of [`set_unfit_to_lead`](Self::set_unfit_to_lead).
+    #[deprecated(note = "use `set_unfit_to_lead`")]
+    pub const fn set_hampered(&mut self, hampered: bool) {
+        self.set_unfit_to_lead(hampered);
+    }
+
+    /// The former name of [`is_unfit_to_lead`](Self::is_unfit_to_lead).
+    #[deprecated(note = "use `is_unfit_to_lead`")]
     #[must_use]
     pub const fn is_hampered(&self) -> bool {
-        self.hampered
+        self.is_unfit_to_lead()
     }
 
-    /// Hands leadership over if this server leads, is hampered, and another voter says that it is not. Returns the target.
+    /// The former name of [`transfer_if_unfit_to_lead`](Self::transfer_if_unfit_to_lead).
+    #[deprecated(note = "use `transfer_if_unfit_to_lead`")]
     pub fn hand_over_if_hampered(&mut self) -> Option<PeerId> {
+        self.transfer_if_unfit_to_lead()
+    }
+
+    /// Starts a leadership transfer if this leader is unfit to lead and another voter has reported being fit. Returns
+    /// the target of the transfer.
+    pub fn transfer_if_unfit_to_lead(&mut self) -> Option<PeerId> {
         let Role::Leader(leader) = &self.role else { return None };
-        if !self.hampered || leader.transfer.is_some() {
+        if !self.unfit_to_lead || leader.transfer.is_some() {
             return None;
         }
         let is_able = |id: &PeerId| leader.progress.get(id).is_some_and(|progress| progress.able);
         let mut able: Vec<PeerId> = self.membership.latest().voters().filter(is_able).collect();
-        // One that lags may take longer to catch up than a transfer lasts, and each further attempt would choose it again.
+        // Prefer the most up-to-date voter. A lagging voter may not catch up before the transfer times out, and every
+        // retry would choose it again.
         able.sort_by_key(|id| Reverse(leader.progress[id].matched()));
         able.into_iter().find_map(|id| self.transfer_leadership(Some(id)))
     }
 
-    /// Begins to transfer leadership to `to`, or to the voter with the longest log, if possible one that is not hampered.
-    /// Returns the target; `None` if this server does not lead, or if no such voter has answered within an election
+    /// Starts transferring leadership to `to`, and returns the target. If `to` is `None`, the target is the most
+    /// up-to-date voter. Voters that are fit to lead are preferred.
+    ///
+    /// Returns `None` if this server is not the leader, or if no suitable voter has replied within the last election
     /// timeout.
     pub fn transfer_leadership(&mut self, to: Option<PeerId>) -> Option<PeerId> {
         let members = self.membership.latest();
@@ -82,7 +105,7 @@ impl Raft {
         matches!(&self.role, Role::Leader(leader) if leader.transfer.is_some())
     }
 
-    /// Tells the target to take over, once its log is as long as ours.
+    /// Asks the target to take over once its log has caught up.
     pub(super) fn maybe_transfer(&mut self) {
         let last = self.log.last().index;
         let Role::Leader(leader) = &mut self.role else { return };
@@ -95,7 +118,7 @@ impl Raft {
         }
     }
 
-    /// Ends the transfer, and leads on, if the target did not take over in time.
+    /// Aborts the transfer if the target has not taken over by the deadline.
     pub(super) fn maybe_abort_transfer(&mut self) {
         if let Role::Leader(leader) = &mut self.role
             && leader.transfer.is_some_and(|transfer| transfer.deadline <= self.now)
@@ -105,7 +128,7 @@ impl Raft {
         }
     }
 
-    /// Begins a term, because the leader has asked us to take over.
+    /// Starts an election immediately, because the leader has asked this server to take over.
     pub(super) fn handle_timeout_now(&mut self, from: PeerId) {
         let may_lead = self.membership.latest().is_voter(self.id);
         if may_lead && self.leader == Some(from) && matches!(self.role, Role::Follower) {

@@ -1,13 +1,15 @@
-//! Runs the scripts in `testdata`. Each opens with the claim that it proves, then plays a scenario on a small cluster
-//! of raft machines and prints all that happens. `UPDATE_GOLDENFILES=1 cargo test -p lictor-raft --test golden`
-//! rewrites the expected output; read the difference before you commit it.
+//! Runs the golden scripts in `testdata`. Each script states the property that it demonstrates, runs a scenario on a
+//! small raft cluster, and prints everything that happens.
+//!
+//! To regenerate the expected output, run `UPDATE_GOLDENFILES=1 cargo test -p lictor-raft --test golden`. Review the
+//! diff before you commit it.
 
 mod cluster;
 
 use std::error::Error;
 use std::path::PathBuf;
 
-use cluster::{Chosen, Cluster, address};
+use cluster::{Cluster, MessageFilter, address};
 use goldenscript::{Command, Context, Runner};
 use lictor_base::id::PeerId;
 use lictor_raft::Change;
@@ -24,8 +26,8 @@ fn golden_scripts() {
     }
 }
 
-/// Covers what no script thinks of: messages lost, late, duplicated and out of order, slow disks, crashes, partitions,
-/// membership changes, leadership transfers and snapshots, all at random.
+/// Covers cases that the scripts miss. Each walk randomly combines message faults (loss, delay, duplication,
+/// reordering), slow disks, crashes, partitions, membership changes, leadership transfers and snapshots.
 #[test]
 fn random_walks() {
     for seed in 0..200 {
@@ -47,19 +49,20 @@ impl Runner for Script {
         let key = |args: &mut goldenscript::ArgumentConsumer<'_>, key: &str| args.take_key(key).map(str::to_owned);
         let cluster = &mut self.cluster;
         match command.name.as_str() {
-            // cluster nodes=N [disk=slow] [append=one]: creates a cluster. A slow disk writes only on `persist`.
-            // Appends carry as much as they can, or one entry.
+            // cluster nodes=N [disk=slow] [append=one]: creates a cluster. With `disk=slow`, writes complete only on
+            // `persist`. With `append=one`, each append message carries a single entry.
             "cluster" => {
                 let nodes = key(&mut args, "nodes").ok_or("nodes=N is missing")?.parse()?;
                 let slow_disk = key(&mut args, "disk").as_deref() == Some("slow");
                 let one_by_one = key(&mut args, "append").as_deref() == Some("one");
                 *cluster = Cluster::new(nodes, slow_disk, one_by_one);
             }
-            // elapse MS: lets time pass; a node notices with its next message or tick.
+            // elapse MS: advances the clock. A node sees the new time with its next message or tick.
             "elapse" => cluster.elapse(args.next_pos().ok_or("elapse MS")?.parse()?),
             // tick NODE...: runs the timeouts that are due on these nodes.
             "tick" => nodes(&mut args)?.into_iter().for_each(|node| cluster.handle_timeout(node)),
-            // campaign NODE: lets time pass until this node misses its leader; only this node notices.
+            // campaign NODE: advances the clock to the node's election deadline, and runs the timeout on that node
+            // only.
             "campaign" => nodes(&mut args)?.into_iter().for_each(|node| cluster.campaign(node)),
             // put NODE VALUE...: proposes values on a node.
             "put" => {
@@ -74,11 +77,11 @@ impl Runner for Script {
             // deliver [NODE...] [from=NODE] [only=KIND] [except=KIND]: delivers the messages for these nodes, or for
             // all.
             "deliver" => cluster.deliver(&chosen(&mut args)?),
-            // twice NODE: delivers the messages for this node two times each.
+            // twice NODE: delivers each message for this node twice.
             "twice" => nodes(&mut args)?.into_iter().for_each(|node| cluster.duplicate(node)),
             // reverse NODE: delivers the messages for this node in reverse order.
             "reverse" => nodes(&mut args)?.into_iter().for_each(|node| cluster.reverse(node)),
-            // drop [NODE...] [from=NODE] [only=KIND] [except=KIND]: loses the messages for these nodes, or for all.
+            // drop [NODE...] [from=NODE] [only=KIND] [except=KIND]: drops the messages for these nodes, or for all.
             "drop" => cluster.lose(&chosen(&mut args)?),
             // persist NODE... [writes=N]: completes all writes in progress, or the first N.
             "persist" => {
@@ -87,12 +90,13 @@ impl Runner for Script {
             }
             // settle: delivers messages and completes writes until nothing is left to do.
             "settle" => cluster.settle(),
-            // crash NODE... [writes=N]: stops nodes; writes in progress are lost, but for the first N.
+            // crash NODE... [writes=N]: stops the nodes. Writes in progress are lost, except for the first N.
             "crash" => {
                 let survive = key(&mut args, "writes").map_or(Ok(0), |n| n.parse())?;
                 nodes(&mut args)?.into_iter().for_each(|node| cluster.crash(node, survive));
             }
-            // restart NODE... [forced=NODE,NODE]: starts nodes from their disks, perhaps with these forced voters.
+            // restart NODE... [forced=NODE,NODE]: restarts the nodes from their disks, optionally with a forced set of
+            // voters.
             "restart" => {
                 let forced = key(&mut args, "forced").unwrap_or_default();
                 let forced: Vec<PeerId> =
@@ -101,7 +105,8 @@ impl Runner for Script {
             }
             // join NODE...: starts new servers that belong to no cluster.
             "join" => nodes(&mut args)?.into_iter().for_each(|node| cluster.join(node)),
-            // add LEADER NODE, promote LEADER NODE, remove LEADER NODE, move LEADER NODE port=N: changes the members.
+            // add LEADER NODE, promote LEADER NODE, remove LEADER NODE, move LEADER NODE port=N: proposes a membership
+            // change.
             name @ ("add" | "promote" | "remove" | "move") => {
                 let leader = node(args.next_pos().ok_or("LEADER NODE")?)?;
                 let id = node(args.next_pos().ok_or("LEADER NODE")?)?;
@@ -122,20 +127,20 @@ impl Runner for Script {
                 let to = key(&mut args, "to").map(|name| node(&name)).transpose()?;
                 cluster.transfer(node(args.next_pos().ok_or("transfer LEADER")?)?, to);
             }
-            // snapshot NODE [trailing=N] [kept=BYTES]: takes a durable snapshot and compacts the log. The last N
-            // entries stay, and so do those that slow followers need, within so many bytes.
+            // snapshot NODE [trailing=N] [kept=BYTES]: takes a durable snapshot and compacts the log. Keeps the last N
+            // entries, and up to BYTES of the entries that slow followers need.
             "snapshot" => {
                 let trailing = key(&mut args, "trailing").map_or(Ok(0), |n| n.parse())?;
                 let kept = key(&mut args, "kept").map_or(Ok(usize::MAX), |n| n.parse())?;
                 nodes(&mut args)?.into_iter().for_each(|node| cluster.snapshot(node, trailing, kept));
             }
             "members" => nodes(&mut args)?.into_iter().for_each(|node| cluster.show_members(node)),
-            // address NODE OTHER: prints where the one finds the other.
+            // address NODE OTHER: prints the address that NODE has for OTHER.
             "address" => {
                 let by = node(args.next_pos().ok_or("address NODE OTHER")?)?;
                 cluster.show_address(by, node(args.next_pos().ok_or("address NODE OTHER")?)?);
             }
-            // partition NODE...: cuts these nodes off from the others.
+            // partition NODE...: partitions these nodes from the others.
             "partition" => cluster.partition(&nodes(&mut args)?),
             "heal" => cluster.heal(),
             "status" => cluster.show_status(),
@@ -155,11 +160,11 @@ fn node(name: &str) -> Result<PeerId, Box<dyn Error>> {
     Ok(PeerId::numbered(number.parse()?))
 }
 
-fn chosen(args: &mut goldenscript::ArgumentConsumer<'_>) -> Result<Chosen, Box<dyn Error>> {
+fn chosen(args: &mut goldenscript::ArgumentConsumer<'_>) -> Result<MessageFilter, Box<dyn Error>> {
     let from = args.take_key("from").map(node).transpose()?;
     let only = args.take_key("only").map(str::to_owned);
     let except = args.take_key("except").map(str::to_owned);
-    Ok(Chosen { to: nodes(args)?, from, only, except })
+    Ok(MessageFilter { to: nodes(args)?, from, only, except })
 }
 
 fn nodes(args: &mut goldenscript::ArgumentConsumer<'_>) -> Result<Vec<PeerId>, Box<dyn Error>> {

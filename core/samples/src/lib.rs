@@ -1,14 +1,14 @@
-//! Encoded samples of what agents say to each other and store: for tests only.
+//! Test support for checking the encodings of messages and stored data against recorded samples.
 //!
-//! A released format never changes by accident, because its samples are files that the tests compare. Each line of such a file is the name
-//! of a value and its encoding in hexadecimal digits:
+//! Each released format has a file of samples. Tests compare the current encodings with that file, so a format cannot
+//! change by accident. Each line of a sample file holds the name of a value and its encoding in hexadecimal:
 //!
 //! ```text
 //! Raft/Append 0207…
 //! ```
 //!
-//! [`each_variant`] makes the values from a type alone. It derives texts and numbers from the names of fields, so that two fields of one type
-//! that change places change the sample, too.
+//! [`each_variant`] generates the values from a type alone. It derives strings and numbers from field names, so
+//! swapping two fields of the same type also changes the sample.
 
 mod values;
 
@@ -17,10 +17,11 @@ use std::fmt::Write;
 
 pub use values::{each_variant, value_of_each_variant};
 
-/// Compares encodings with the samples of a format, the content of a file.
+/// Asserts that the encodings match a format's samples. `samples` is the content of the sample file.
 ///
 /// # Panics
-/// If an encoding differs from its sample, has none, or is missing. Names each one.
+/// Panics if an encoding differs from its sample, an encoding has no sample, or a sample has no encoding. The message
+/// lists every mismatch.
 pub fn assert_same(format: &str, samples: &str, encoded: impl IntoIterator<Item = (String, Vec<u8>)>) {
     let is_sample = |line: &&str| !line.is_empty() && !line.starts_with('#');
     let mut samples: BTreeMap<&str, &str> =
@@ -49,10 +50,10 @@ pub fn assert_same(format: &str, samples: &str, encoded: impl IntoIterator<Item 
     );
 }
 
-/// Returns the bytes of all samples in the content of a file, with their names.
+/// Parses the content of a sample file and returns the name and bytes of each sample.
 ///
 /// # Panics
-/// If the content is no list of samples.
+/// Panics if the content is not a valid list of samples.
 #[must_use]
 pub fn read(samples: &str) -> Vec<(&str, Vec<u8>)> {
     let lines = samples.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
@@ -85,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_of_difference_is_named() {
+    fn each_kind_of_difference_is_reported() {
         assert_same("it", SAMPLES, encoded(&[("two words", &[255]), ("one", &[1, 2])]));
         assert_eq!(read(SAMPLES), [("one", vec![1, 2]), ("two words", vec![255])]);
         for (found, expected) in [

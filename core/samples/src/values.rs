@@ -1,6 +1,6 @@
-//! Makes values of a type in which every variant of every enum occurs.
+//! Generates sample values for a type. Together, the values cover every variant of every enum that the type contains.
 //!
-//! serde tells a deserializer the names of an enum's variants, so nobody has to keep a list of them.
+//! serde passes an enum's variant names to the deserializer, so no list of variants has to be maintained by hand.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,23 +8,25 @@ use std::fmt;
 use serde::de::value::U32Deserializer;
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, IntoDeserializer, Visitor};
 
-/// Returns values of `T` in which each variant of each enum occurs. Texts, lists and options hold something.
+/// Returns values of `T` that together cover every variant of every enum in `T`. Strings, lists and options are
+/// non-empty.
 #[must_use]
 pub fn value_of_each_variant<T: DeserializeOwned>() -> Vec<T> {
     each_variant().into_iter().map(|(_, value)| value).collect()
 }
 
-/// Returns what [`value_of_each_variant`] does, each with the variants that were chosen for it ("Forward/Kv/Get").
+/// Returns the same values as [`value_of_each_variant`]. Each value comes with a path that names its variants, such as
+/// `Forward/Kv/Get`.
 ///
 /// # Panics
-/// If `T` needs a value that cannot be made from its type alone.
+/// Panics if `T` contains a value that cannot be generated from its type alone.
 #[must_use]
 pub fn each_variant<T: DeserializeOwned>() -> Vec<(String, T)> {
     let mut choices = Choices::default();
     let mut values = Vec::new();
     loop {
         choices.depth = 0;
-        let value = T::deserialize(Maker(&mut choices)).expect("a value can be made");
+        let value = T::deserialize(Generator(&mut choices)).expect("a value can be made");
         values.push((choices.name(), value));
         if !choices.advance() {
             return values;
@@ -32,19 +34,20 @@ pub fn each_variant<T: DeserializeOwned>() -> Vec<(String, T)> {
     }
 }
 
-/// The name and the variants of an enum, as names alone are not unique.
+/// The identity of an enum. The variants are included because enum names are not unique.
 type Kind = (&'static str, &'static [&'static str]);
 
-/// The chosen variants of a value, which is visited depth first.
+/// The variants chosen for the current value, in depth-first order.
 #[derive(Default)]
 struct Choices {
     path: Vec<(Kind, usize)>,
     depth: usize,
-    /// Enums whose variants have all occurred with everything in them.
+    /// The enums that are fully covered, including the enums nested in their variants.
     done: BTreeSet<Kind>,
-    /// How often each enum encloses the current position, so that recursion ends.
+    /// The nesting depth of each enum at the current position. The generator uses the depth to stop the recursion in
+    /// recursive types.
     open: BTreeMap<Kind, usize>,
-    /// The name of the innermost field around the current position.
+    /// The name of the innermost field that encloses the current position.
     field: &'static str,
 }
 
@@ -54,13 +57,13 @@ impl Choices {
         names.join("/")
     }
 
-    /// Returns a number that tells the current field from its neighbours: 11 bits, all of which few names share.
+    /// Returns an 11-bit hash of the current field's name. Neighbouring fields are unlikely to get the same number.
     fn number(&self) -> u16 {
         let sum = self.field.bytes().fold(0_u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
         u16::try_from(300 + sum % 1748).expect("it is below 2048")
     }
 
-    /// Returns as many bytes as an ID has.
+    /// Returns 16 bytes, the size of an ID, derived from the current field's name.
     fn bytes(&self) -> [u8; 16] {
         [self.number() as u8; 16]
     }
@@ -69,7 +72,7 @@ impl Choices {
         if self.open.get(&kind).is_some_and(|times| *times > 0) {
             return 0;
         }
-        // What was chosen before the enum was done still counts: a choice further inside depends on it.
+        // A choice made before the enum was fully covered still applies, because nested choices depend on it.
         match self.path.get(self.depth) {
             Some((chosen, _)) if *chosen == kind => {}
             None if !self.done.contains(&kind) => self.path.push((kind, 0)),
@@ -79,7 +82,8 @@ impl Choices {
         self.path[self.depth - 1].1
     }
 
-    /// Goes on to the next variant of the innermost enum that has one.
+    /// Finds the innermost enum that still has uncovered variants, and advances to its next variant. Returns `false`
+    /// when all variants are covered.
     fn advance(&mut self) -> bool {
         while let Some(((name, variants), chosen)) = self.path.pop() {
             if chosen + 1 < variants.len() {
@@ -109,9 +113,9 @@ impl de::Error for Failed {
     }
 }
 
-struct Maker<'a>(&'a mut Choices);
+struct Generator<'a>(&'a mut Choices);
 
-/// Numbers, by the field that they are in.
+/// Implements the integer methods, which derive their value from the current field's name.
 macro_rules! numbers {
     ($($method:ident => $visit:ident),+ $(,)?) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failed> {
@@ -120,7 +124,7 @@ macro_rules! numbers {
     )+};
 }
 
-impl<'de> Deserializer<'de> for Maker<'_> {
+impl<'de> Deserializer<'de> for Generator<'_> {
     type Error = Failed;
 
     numbers! {
@@ -238,11 +242,11 @@ impl<'de> Deserializer<'de> for Maker<'_> {
     }
 }
 
-/// The elements of a list, a map or a structure.
+/// The elements of a list, map or struct.
 struct Elements<'a> {
     choices: &'a mut Choices,
     left: usize,
-    /// The names of a structure's fields.
+    /// The names of a struct's fields.
     fields: &'static [&'static str],
 }
 
@@ -258,7 +262,7 @@ impl<'de> de::SeqAccess<'de> for Elements<'_> {
             self.choices.field = field;
         }
         self.left -= 1;
-        let value = seed.deserialize(Maker(self.choices));
+        let value = seed.deserialize(Generator(self.choices));
         self.choices.field = outer;
         value.map(Some)
     }
@@ -272,7 +276,7 @@ impl<'de> de::MapAccess<'de> for Elements<'_> {
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Failed> {
-        seed.deserialize(Maker(self.choices))
+        seed.deserialize(Generator(self.choices))
     }
 }
 
@@ -283,16 +287,16 @@ struct Variant<'a> {
 
 impl<'de, 'a> de::EnumAccess<'de> for Variant<'a> {
     type Error = Failed;
-    type Variant = Maker<'a>;
+    type Variant = Generator<'a>;
 
-    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Maker<'a>), Failed> {
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Generator<'a>), Failed> {
         let number = u32::try_from(self.chosen).expect("few variants");
         let variant: U32Deserializer<Failed> = number.into_deserializer();
-        Ok((seed.deserialize(variant)?, Maker(self.choices)))
+        Ok((seed.deserialize(variant)?, Generator(self.choices)))
     }
 }
 
-impl<'de> de::VariantAccess<'de> for Maker<'_> {
+impl<'de> de::VariantAccess<'de> for Generator<'_> {
     type Error = Failed;
 
     fn unit_variant(self) -> Result<(), Failed> {
@@ -332,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn each_variant_occurs_though_an_enum_comes_twice() {
+    fn each_variant_is_covered_when_an_enum_occurs_twice() {
         let values = each_variant::<(Side, Step)>();
         let names: Vec<&str> = values.iter().map(|(name, _)| name.as_str()).collect();
         assert_eq!(names, ["Left/Turn/Left", "Left/Turn/Right", "Left/Stop", "Left/Both", "Right"]);

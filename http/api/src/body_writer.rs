@@ -1,4 +1,5 @@
-//! Writes response bodies. A long body is written in chunks, each of which holds memory from a [`Budget`] until it has been sent.
+//! Writes response bodies. A large body is written in chunks. Each chunk holds a memory reservation from a [`Budget`]
+//! until the chunk has been sent.
 
 use std::{fmt, io};
 
@@ -6,13 +7,13 @@ use bytes::Bytes;
 
 type HttpResponse = http::Response<Bytes>;
 
-/// The size of the chunks of a long body.
+/// The chunk size for large bodies.
 pub const CHUNK_BYTES: usize = 64 << 10;
 
-/// A claim on the memory of one chunk. Dropping it returns the memory.
+/// A memory reservation for one chunk. Dropping it releases the memory.
 pub type Lease = Box<dyn Send + Sync>;
 
-/// A source of memory for long bodies.
+/// A shared memory budget for large bodies.
 pub trait Budget: fmt::Debug {
     /// Reserves memory for one chunk. Returns `None` if the budget is exhausted.
     fn take(&self) -> Option<Lease>;
@@ -25,13 +26,13 @@ pub enum Room<'m> {
     /// No limit. The body is written to a single buffer.
     #[default]
     Any,
-    /// One chunk. A longer body is not written.
+    /// A limit of one chunk. A larger body is not written.
     OneChunk,
-    /// As many chunks as the budget grants.
+    /// A shared limit. The body may use as many chunks as the budget grants.
     Shared(&'m dyn Budget),
 }
 
-/// A body that does not fit into one chunk. It is stored in the extensions of its response.
+/// A body that does not fit into one chunk. Such a body is stored in the response's `Extensions`.
 #[derive(Clone, Debug)]
 pub enum LongBody {
     /// The chunks of the body.
@@ -40,7 +41,7 @@ pub enum LongBody {
     NoRoom(Option<usize>),
 }
 
-/// A complete chunk. Its memory is returned when the last reader drops it.
+/// A complete chunk. Its memory reservation is released when the last reader drops it.
 struct Chunk {
     bytes: Vec<u8>,
     _held: Lease,
@@ -52,18 +53,19 @@ impl AsRef<[u8]> for Chunk {
     }
 }
 
-/// Writer of a body.
+/// A writer that builds a response body within a memory limit.
 pub(crate) struct BodyWriter<'m> {
     room: Room<'m>,
     chunk: Vec<u8>,
-    /// Maximum length of the current chunk, in bytes.
+    /// The maximum length of the current chunk, in bytes.
     limit: usize,
-    /// Lease for the current chunk, if its memory comes from a budget.
+    /// The lease for the current chunk, if its memory comes from a budget.
     held: Option<Lease>,
     chunks: Vec<Bytes>,
-    /// Length of the body so far, once the budget is exhausted. From then on, writes are counted and discarded.
+    /// The length of the body so far, or `None` while the budget is not exhausted. Once the budget is exhausted, the
+    /// writer only counts the bytes and discards them.
     counted: Option<usize>,
-    is_cut: bool,
+    is_truncated: bool,
 }
 
 impl<'m> BodyWriter<'m> {
@@ -75,12 +77,12 @@ impl<'m> BodyWriter<'m> {
             Room::Shared(_) => (0, 0),
         };
         let chunk = Vec::with_capacity(capacity);
-        Self { room, chunk, limit, held: None, chunks: Vec::new(), counted: None, is_cut: false }
+        Self { room, chunk, limit, held: None, chunks: Vec::new(), counted: None, is_truncated: false }
     }
 
-    /// Returns a response with the body. A long body is stored in the response's extensions.
+    /// Returns a response with the written body. A body that exceeds one chunk is stored in the response's extensions.
     pub(crate) fn into_response(mut self) -> HttpResponse {
-        if self.is_cut || self.counted.is_some() {
+        if self.is_truncated || self.counted.is_some() {
             return with_long_body(LongBody::NoRoom(self.counted));
         }
         if self.chunks.is_empty() {
@@ -98,24 +100,25 @@ impl<'m> BodyWriter<'m> {
         }
     }
 
-    /// Writes all of `bytes`, which do not fit into the current chunk.
+    /// Writes all of `bytes`. This is the slow path for data that does not fit into the current chunk.
     #[cold]
-    fn write_all_beyond(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+    fn write_all_slow(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             bytes = &bytes[io::Write::write(self, bytes)?..];
         }
         Ok(())
     }
 
-    /// Fills the current chunk, or starts a new one if the budget allows. Otherwise only counts the bytes. Fails if there is no budget.
+    /// Fills the current chunk, or starts a new chunk if the budget allows. If the budget is exhausted, only counts the
+    /// bytes. Fails if a new chunk is needed and the writer was created without a budget.
     #[cold]
-    fn write_beyond(&mut self, bytes: &[u8]) -> io::Result<usize> {
+    fn write_slow(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if let Some(counted) = &mut self.counted {
             *counted += bytes.len();
             return Ok(bytes.len());
         }
         let Room::Shared(room) = self.room else {
-            self.is_cut = true;
+            self.is_truncated = true;
             return Err(io::ErrorKind::FileTooLarge.into());
         };
         let rest = self.limit - self.chunk.len();
@@ -141,17 +144,18 @@ impl<'m> BodyWriter<'m> {
 impl io::Write for BodyWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if bytes.len() > self.limit - self.chunk.len() {
-            return self.write_beyond(bytes);
+            return self.write_slow(bytes);
         }
         self.chunk.extend_from_slice(bytes);
         Ok(bytes.len())
     }
 
-    /// Copies `bytes` inline. JSON is written a few bytes at a time, so a function call would cost more than the copy.
+    /// Writes all of `bytes`. This is inlined because JSON is written a few bytes at a time, so a function call would
+    /// cost more than the copy.
     #[inline]
     fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         if bytes.len() > self.limit - self.chunk.len() {
-            return self.write_all_beyond(bytes);
+            return self.write_all_slow(bytes);
         }
         self.chunk.extend_from_slice(bytes);
         Ok(())

@@ -1,4 +1,4 @@
-//! The headers of cached reads (`?cached`). The cache itself is part of the engine.
+//! Parses and sets the HTTP headers of cached reads (`?cached`). The cache itself is part of the engine.
 
 use std::time::Duration;
 

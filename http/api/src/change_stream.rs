@@ -1,4 +1,5 @@
-//! The state of one client's change stream: which call comes next, and which bytes its reply becomes.
+//! The state of one client's change stream. The stream produces the next call to the agent, and converts each reply
+//! into bytes for the client.
 
 use std::time::Duration;
 
@@ -10,23 +11,23 @@ use crate::endpoints::changes;
 use crate::question::Question;
 use crate::response::{self, HttpResponse};
 
-/// The pause after a read that an overloaded agent refused.
+/// The delay before retrying a read if the agent is overloaded.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
-/// The number of consecutive refusals that a stream outlasts.
+/// The maximum number of consecutive retries for a rejected read. The stream fails if the read is rejected again.
 const BUSY_RETRIES: u32 = 5;
 
 /// A change stream (`/v1/changes`).
 ///
-/// Until the stream [is finished](Self::is_finished), make its [`call`](Self::call), pass the reply to
-/// [`handle_reply`](Self::handle_reply), send the bytes, and wait for the [`pause`](Self::pause). Make the next call only when the
-/// client has accepted the bytes. A slow client then falls behind instead of filling a buffer.
+/// Repeat these steps until the stream [is finished](Self::is_finished): make its [`call`](Self::call), pass the reply
+/// to [`handle_reply`](Self::handle_reply), send the bytes, and wait for the [`pause`](Self::pause). Make the next call
+/// only after the client has accepted the bytes. A slow client then falls behind instead of filling a buffer.
 #[derive(Clone, Debug)]
 pub struct ChangeStream {
     /// The next read.
     question: Question,
     has_started: bool,
     is_finished: bool,
-    /// The number of consecutive reads that were refused because of overload.
+    /// The number of consecutive reads that were rejected because of overload.
     refusals: u32,
 }
 
@@ -34,7 +35,7 @@ impl ChangeStream {
     /// The maximum size of the request body, which lists the selectors.
     pub const BODY_BYTES: usize = 4 << 20;
 
-    /// Returns the stream that a question opens; `None` for the questions of other endpoints.
+    /// Creates a stream for a `/v1/changes` request. Returns `None` for any other endpoint.
     #[must_use]
     #[inline]
     pub fn new(question: &Question) -> Option<Self> {
@@ -58,10 +59,11 @@ impl ChangeStream {
         self.question.call.clone()
     }
 
-    /// Handles the reply to the last call, and returns whole events to send. The bytes are empty if the call is to be retried.
+    /// Handles the reply to the last call, and returns complete events to send. The result is empty if the call should
+    /// be retried.
     ///
     /// # Errors
-    /// Returns the HTTP response if the first call failed. A later failure becomes the last event.
+    /// Returns the HTTP error response if the first call failed. A later failure is sent as the stream's last event.
     pub fn handle_reply(&mut self, reply: Reply) -> Result<Bytes, Box<HttpResponse>> {
         if let (Ok(Response::Changes(read)), Request::Changes(request)) = (&reply, &mut self.question.call.request) {
             request.continue_after(&read.value, request.read.wait.unwrap_or(changes::HEARTBEAT));
@@ -87,7 +89,7 @@ impl ChangeStream {
         if self.refusals > 0 { BUSY_PAUSE } else { Duration::ZERO }
     }
 
-    /// Returns whether the stream has failed, so that no call follows.
+    /// Returns whether the stream has failed. A failed stream makes no more calls.
     #[must_use]
     pub const fn is_finished(&self) -> bool {
         self.is_finished

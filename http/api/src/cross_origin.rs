@@ -1,9 +1,10 @@
 //! Protects the API against cross-origin requests from web pages.
 //!
-//! A browser sends requests on behalf of any page, and can reach every agent that its user can reach: on the same machine or on the same
-//! network. A page could therefore change services and keys through scripts, forms and images (cross-site request forgery). It could also
-//! read everything through a host name that it controls and that resolves to an agent (DNS rebinding). The checks rely only on headers that
-//! browsers add, so that other clients are not affected.
+//! A browser sends requests on behalf of any page. The browser can reach every agent that its user can reach, on the
+//! same machine or on the same network. A page could therefore change services and keys through scripts, forms and
+//! images (cross-site request forgery). A page could also read everything, by making its own host name resolve to an
+//! agent (DNS rebinding). The checks in this module rely only on headers that browsers add, so other clients are not
+//! affected.
 
 use std::net::IpAddr;
 
@@ -12,24 +13,28 @@ use http::header::{ACCEPT_LANGUAGE, HOST, HeaderMap, HeaderName, ORIGIN, REFERER
 use http::uri::Authority;
 use lictor_core::api::{Request, acl, event, keyring, operator, status};
 
-/// Header that gives the relation between the requesting page and the target. Browsers send it only to trustworthy origins.
+/// The header that describes how the requesting page relates to the target. Browsers send it only to trustworthy
+/// origins.
 const SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// Header that says how the browser will use the response.
+/// The header that describes how the browser will use the response.
 const DESTINATION: HeaderName = HeaderName::from_static("sec-fetch-dest");
 
-/// Headers that browsers send. Few other clients send any of them.
-static OF_BROWSERS: [HeaderName; 4] = [SITE, ORIGIN, REFERER, ACCEPT_LANGUAGE];
+/// Headers that browsers send and that other clients rarely send.
+static BROWSER_HEADERS: [HeaderName; 4] = [SITE, ORIGIN, REFERER, ACCEPT_LANGUAGE];
 
-/// Origin of a request, as far as its headers reveal it.
+/// The sender of a request, as far as the headers reveal it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sender {
-    /// A client that is not a browser, a browser whose user typed the address, or one of this agent's own pages.
+    /// A trusted sender. This is a non-browser client, a browser whose user typed the address, or one of this agent's
+    /// own pages.
     User,
-    /// A browser that does not show that its user intended the request, or whose `Origin` or `Referer` is another site. It may read,
-    /// because a page of another site cannot see the response.
+    /// A browser that may be acting for another site. This variant applies if `Origin` or `Referer` names another site,
+    /// or if no header shows that the user intended the request. Reads are allowed, because a page of another site
+    /// cannot see the response.
     Browser,
-    /// A browser that follows a link on another site's page, which cannot see the response. It may open the web UI.
+    /// A browser that follows a link from another site's page. That page cannot see the response, so the request is
+    /// allowed to open the web UI.
     Link,
     /// A page of another site.
     Page,
@@ -37,10 +42,10 @@ pub(crate) enum Sender {
     ForeignName,
 }
 
-/// Classifies the origin of a request by its headers. `names` are the host names that browsers may use for this agent, in addition to IP
-/// addresses and `localhost`.
+/// Classifies the sender of a request by its headers. `names` are the host names that browsers may use for this agent,
+/// in addition to IP addresses and `localhost`.
 pub(crate) fn sender(headers: &HeaderMap, names: &[String]) -> Sender {
-    if !headers.keys().any(|name| OF_BROWSERS.contains(name)) {
+    if !headers.keys().any(|name| BROWSER_HEADERS.contains(name)) {
         return Sender::User;
     }
     let text = |name: &HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
@@ -67,8 +72,9 @@ pub(crate) fn sender(headers: &HeaderMap, names: &[String]) -> Sender {
     if is_foreign_page || is_browser && !is_wanted { Sender::Browser } else { Sender::User }
 }
 
-/// Returns whether a request changes state. The method is not sufficient, because several endpoints accept GET for writes, as Consul's did.
-pub(crate) fn changes_something(request: &Request) -> bool {
+/// Returns whether a request changes state. The HTTP method alone does not show this, because several endpoints accept
+/// GET for writes, as they did in Consul.
+pub(crate) fn changes_state(request: &Request) -> bool {
     let reads = match request {
         Request::Agent(request) => request.is_read(),
         Request::Status(status::Request::Leader | status::Request::Peers)
@@ -103,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_are_never_refused() {
+    fn non_browser_clients_are_never_rejected() {
         for host in ["127.0.0.1:8500", "consul.service.consul:8500", "x"] {
             assert_eq!(sent(&[("host", host), ("user-agent", "curl/8.0")]), Sender::User);
             assert_eq!(sent(&[("host", host), ("user-agent", "Mozilla/5.0 (Windows NT) PowerShell")]), Sender::User);
@@ -112,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_other_sites_are_known_by_what_browsers_add() {
+    fn cross_site_pages_are_detected_by_browser_headers() {
         let host = ("host", "127.0.0.1:8500");
         for added in [("sec-fetch-site", "cross-site"), ("sec-fetch-site", "same-site")] {
             assert_eq!(sent(&[host, added]), Sender::Page, "{added:?}");
@@ -131,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_cannot_give_the_agent_a_name() {
+    fn unknown_host_name_from_a_browser_is_detected() {
         let browser = [("user-agent", "Mozilla/5.0"), ("accept-language", "de")];
         let by = |host| sent(&[&browser[..], &[("host", host)]].concat());
         assert_eq!(by("evil.example:8500"), Sender::ForeignName);
@@ -144,10 +150,10 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_that_change_something_by_get_are_known() {
+    fn get_endpoints_that_change_state_are_detected() {
         use lictor_core::api::agent;
 
-        let changes = |request: Request| changes_something(&request);
+        let changes = |request: Request| changes_state(&request);
         assert!(
             changes(agent::Request::Leave.into()) && changes(agent::Request::DeregisterCheck { id: "c".into() }.into())
         );

@@ -1,7 +1,7 @@
-//! Service and check definitions, both in requests to the agent and in its configuration files. Field names may be written as `ServiceID`
-//! or `service_id`, and durations as Go duration strings or in nanoseconds.
+//! Parses service and check definitions, both in requests to the agent and in its configuration files. Field names may
+//! be written as `ServiceID` or `service_id`. Durations may be Go duration strings or numbers of nanoseconds.
 //!
-//! This module parses them. The engine validates them, in [`lictor_core::registrations::validation`].
+//! The engine validates the parsed definitions in [`lictor_core::registrations::validation`].
 
 use std::time::Duration;
 
@@ -10,10 +10,11 @@ use lictor_core::api::agent::{CheckDefinition, CheckOptions, LaterKinds, Service
 use lictor_core::api::catalog::{ServiceAddress, ServiceDetails, Weights};
 use serde_json::Value;
 
-use crate::fields::{self, Fault, Fields};
+use crate::fields::{self, DecodeError, Fields};
 pub use lictor_core::registrations::validation::{judge_check, judge_service};
 
-/// Reads the weights and tagged addresses of a service. `missing` is the default for a field that a `Weights` object omits.
+/// Reads the weights and tagged addresses of a service. If a `Weights` object omits a weight, that weight defaults to
+/// `missing`.
 pub(crate) fn details(fields: &Fields<'_>, missing: i64) -> Option<Box<ServiceDetails>> {
     let weights = fields.object("Weights", |fields| {
         let weight = |name| if fields.has(name) { fields.number(name) } else { missing };
@@ -23,7 +24,7 @@ pub(crate) fn details(fields: &Fields<'_>, missing: i64) -> Option<Box<ServiceDe
     ServiceDetails::of(weights.unwrap_or_default(), fields.objects_by_name("TaggedAddresses", address))
 }
 
-/// Reads a service with its checks: first those in `Checks`, then the one in `Check`.
+/// Parses a service and its checks. The checks in `Checks` come first, followed by the one in `Check`.
 ///
 /// # Errors
 /// Fails if a value has the wrong type, a duration is invalid, or a check is not supported. The error names the key. An error about a
@@ -35,21 +36,22 @@ pub fn service(value: &Value) -> Result<ServiceDefinition, String> {
     service_with(value, 0, check).map_err(|why| named("service", value, &why, false))
 }
 
-/// Reads a service from a configuration file. Its checks may have an `id` and a `name`. With `one_of_many`, every error names the service.
+/// Parses a service from a configuration file. In such a file, the service's checks may have an `id` and a `name`. If
+/// `one_of_many` is true, every error names the service.
 ///
 /// # Errors
-/// As [`service`].
+/// Fails in the same cases as [`service`].
 pub fn service_in_file(value: &Value, one_of_many: bool) -> Result<ServiceDefinition, String> {
     service_with(value, 1, named_check).map_err(|why| named("service", value, &why, one_of_many))
 }
 
-/// Reads a service. `missing_weight` is the default for a field that a `Weights` object omits.
+/// Parses a service. If a `Weights` object omits a weight, that weight defaults to `missing_weight`.
 fn service_with(
     value: &Value,
     missing_weight: i64,
     check_of_service: impl Fn(&Fields<'_>) -> CheckDefinition,
-) -> Result<ServiceDefinition, Fault> {
-    fields::object_with_places(value, |fields| {
+) -> Result<ServiceDefinition, DecodeError> {
+    fields::object_with_paths(value, |fields| {
         let checks = fields.objects("Checks", &check_of_service).into_iter();
         let checks = checks.chain(fields.object("Check", &check_of_service));
         ServiceDefinition {
@@ -67,9 +69,9 @@ fn service_with(
     })
 }
 
-/// Formats an error, prefixed with the definition's ID or name if it has one. Consul's list of type errors already names the keys, so it
-/// gets the prefix only if the definition is `one_of_many`.
-fn named(what: &str, value: &Value, why: &Fault, one_of_many: bool) -> String {
+/// Formats an error, and prefixes it with the definition's ID or name if there is one. A list of type errors in
+/// Consul's format already names the keys, so such a list gets the prefix only if `one_of_many` is true.
+fn named(what: &str, value: &Value, why: &DecodeError, one_of_many: bool) -> String {
     if why.is_list() && !one_of_many {
         return why.to_string();
     }
@@ -83,20 +85,20 @@ fn named(what: &str, value: &Value, why: &Fault, one_of_many: bool) -> String {
     }
 }
 
-/// Reads a check.
+/// Parses a check.
 ///
 /// # Errors
-/// As [`service`].
+/// Fails in the same cases as [`service`].
 pub fn check(value: &Value) -> Result<CheckDefinition, String> {
     check_in_file(value, false)
 }
 
-/// Reads a check from a configuration file. With `one_of_many`, every error names the check.
+/// Parses a check from a configuration file. If `one_of_many` is true, every error names the check.
 ///
 /// # Errors
-/// As [`service`].
+/// Fails in the same cases as [`service`].
 pub fn check_in_file(value: &Value, one_of_many: bool) -> Result<CheckDefinition, String> {
-    let read = fields::object_with_places(value, |fields| CheckDefinition {
+    let read = fields::object_with_paths(value, |fields| CheckDefinition {
         service_id: fields.text("ServiceID"),
         token: fields.text("Token"),
         ..named_check(fields)
@@ -121,12 +123,12 @@ fn tags(fields: &Fields<'_>) -> Option<Vec<String>> {
     Some(vec![fields.text("Tag")])
 }
 
-/// Check types of later Consul releases that Lictor does not run.
-const OTHER_KINDS: [&str; 1] = ["OSService"];
+/// Check types from later Consul releases that Lictor does not support.
+const UNSUPPORTED_KINDS: [&str; 1] = ["OSService"];
 
 /// Reads all fields of a check except its ID and name.
 fn unnamed_check(fields: &Fields<'_>) -> CheckDefinition {
-    for kind in OTHER_KINDS.into_iter().filter(|kind| !fields.text(kind).is_empty()) {
+    for kind in UNSUPPORTED_KINDS.into_iter().filter(|kind| !fields.text(kind).is_empty()) {
         fields.refuse(format!("{kind} checks are not supported in this release"));
     }
     let mut check = CheckDefinition {
@@ -163,7 +165,8 @@ fn unnamed_check(fields: &Fields<'_>) -> CheckDefinition {
     check
 }
 
-/// Reads the check options that have no dedicated field in `CheckDefinition`. `is_run` is false for TTL and alias checks.
+/// Reads the check options that have no dedicated field in `CheckDefinition`. `is_run` is false for TTL and alias
+/// checks, which the agent does not execute.
 fn options(fields: &Fields<'_>, is_run: bool) -> CheckOptions {
     let number = |name: &str| {
         u64::try_from(fields.number(name)).unwrap_or_else(|_| {
@@ -194,12 +197,12 @@ fn options(fields: &Fields<'_>, is_run: bool) -> CheckOptions {
     options
 }
 
-/// Converts an interval or a TTL. A negative value becomes 1 ns, because zero means unset.
+/// Converts an interval or a TTL from nanoseconds. A negative value becomes 1 ns, because zero means unset.
 fn at_least(nanos: i64) -> Duration {
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(1))
 }
 
-/// Converts a duration; a negative one counts as unset.
+/// Converts nanoseconds to a duration. A negative value becomes zero, which means unset.
 pub(crate) fn positive(nanos: i64) -> Duration {
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))
 }
@@ -211,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn repeated_results_are_for_checks_that_are_run() {
+    fn status_thresholds_are_rejected_for_ttl_and_alias_checks() {
         let with = |more: &str| check(&serde_json::from_str(&format!("{{\"Name\": \"a\", {more}}}")).unwrap());
         assert!(with(r#""TTL": "1s", "SuccessBeforePassing": 1, "FailuresBeforeCritical": 0"#).is_ok());
         for not_run in [r#""TTL": "1s""#, r#""AliasService": "db""#] {
@@ -225,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_is_read_with_its_checks_that_of_check_last() {
+    fn service_is_parsed_with_its_checks_and_the_check_field_comes_last() {
         let read = service(&json!({
             "ID": "redis1", "Name": "redis", "Tags": ["master"], "Address": "127.0.0.1", "Port": 8000,
             "EnableTagOverride": true, "Meta": {"k": "v"}, "Bogus": {"x": []},
@@ -263,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn checks_of_a_service_may_have_names_of_their_own() {
+    fn service_checks_may_have_explicit_ids_and_names() {
         let names = |read: fn(&Value) -> Result<ServiceDefinition, String>, check: Value| {
             let check = read(&json!({"Name": "s", "Check": check})).unwrap().checks.remove(0);
             (check.id, check.name)
@@ -288,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn later_kinds_are_read_or_refused_by_name() {
+    fn newer_check_types_are_parsed_or_rejected_by_name() {
         let read = check(&json!({"AliasService": "db", "grpc": "h:1/s", "grpc_use_tls": true})).unwrap().later;
         assert_eq!((&*read.alias_service, &*read.grpc, read.grpc_use_tls), ("db", "h:1/s", true));
         let refused = service(&json!({"Name": "s", "Check": {"OSService": "w"}})).unwrap_err();
@@ -296,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn options_are_read_and_header_names_are_those_of_http() {
+    fn options_are_parsed_and_invalid_header_names_are_rejected() {
         let given = json!({"id": "a", "http": "https://x/", "tls_server_name": "db", "DisableRedirects": true, "OutputMaxSize": 9,
             "TCPUseTLS": false, "header": {"X-A": ["b"]}});
         let read = check(&given).unwrap();
@@ -311,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_check_is_read_in_either_spelling() {
+    fn check_is_parsed_in_camel_case_and_snake_case() {
         let camel = check(&json!({
             "ID": "mem", "Name": "Memory", "Notes": "n", "ServiceID": "s", "Status": "warning", "Token": "t",
             "HTTP": "http://x/", "Method": "PUT", "Header": {"A": ["b", "c"]}, "Body": "{}", "TLSSkipVerify": true,

@@ -1,6 +1,6 @@
-//! Lenient decoding of request bodies, by Consul's rules: field names match case-insensitively and may contain underscores, unknown fields
-//! are ignored, and `null` counts as absent. Every value must have the right type. All errors are collected and reported together, in
-//! Consul's wording.
+//! Decodes request bodies with Consul's lenient rules. Field names are case-insensitive and may contain underscores,
+//! unknown fields are ignored, and `null` counts as absent. Every value must have the right type. All errors are
+//! collected and reported together, in Consul's wording.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -10,120 +10,124 @@ use serde_json::{Map, Value};
 
 use lictor_core::duration;
 
-/// Reads an object with `read`. The error lists every value of the wrong type. `null` is an empty object.
+/// Decodes an object with `read`, treating `null` as an empty object. The error lists every value that has the wrong
+/// type.
 pub(crate) fn object<T>(value: &Value, read: impl FnOnce(&Fields<'_>) -> T) -> Result<T, String> {
-    object_with_places(value, read).map_err(|fault| fault.text)
+    object_with_paths(value, read).map_err(|fault| fault.text)
 }
 
-/// Reads an object as [`object`] does. An error about a duration also has the field's path, which Consul does not report.
-pub(crate) fn object_with_places<T>(value: &Value, read: impl FnOnce(&Fields<'_>) -> T) -> Result<T, Fault> {
+/// Decodes an object like [`object`], but adds the field's path to errors about durations. Consul does not report that
+/// path.
+pub(crate) fn object_with_paths<T>(value: &Value, read: impl FnOnce(&Fields<'_>) -> T) -> Result<T, DecodeError> {
     let empty = Map::new();
     let map = match value {
         Value::Null => &empty,
         Value::Object(map) => map,
-        other => return Err(Fault::from(format!("'' expected a map, got '{}'", kind(other)))),
+        other => return Err(DecodeError::from(format!("'' expected a map, got '{}'", kind(other)))),
     };
-    let faults = Faults::default();
-    let read = read(&Fields { map, path: String::new(), written: String::new(), faults: &faults });
-    faults.into_result()?;
+    let errors = DecodeErrors::default();
+    let read = read(&Fields { map, path: String::new(), written: String::new(), errors: &errors });
+    errors.into_result()?;
     Ok(read)
 }
 
-/// Reads a list of objects with `read`, like [`object`]. `null` in the list is an empty object.
+/// Decodes a list of objects with `read`, like [`object`]. A `null` element is treated as an empty object.
 pub(crate) fn objects<T>(value: &Value, read: impl Fn(&Fields<'_>) -> T) -> Result<Vec<T>, String> {
     let Value::Array(values) = value else {
         return Err(format!("'': source data must be an array or slice, got {}", kind(value)));
     };
-    let (faults, empty) = (Faults::default(), Map::new());
+    let (errors, empty) = (DecodeErrors::default(), Map::new());
     let mut all = Vec::with_capacity(values.len());
     for (at, value) in values.iter().enumerate() {
         let path = format!("[{at}]");
         match value {
-            Value::Object(map) => all.push(read(&Fields { map, written: path.clone(), path, faults: &faults })),
-            Value::Null => all.push(read(&Fields { map: &empty, written: path.clone(), path, faults: &faults })),
-            other => faults.add(format!("'{path}' expected a map, got '{}'", kind(other))),
+            Value::Object(map) => all.push(read(&Fields { map, written: path.clone(), path, errors: &errors })),
+            Value::Null => all.push(read(&Fields { map: &empty, written: path.clone(), path, errors: &errors })),
+            other => errors.add(format!("'{path}' expected a map, got '{}'", kind(other))),
         }
     }
-    faults.into_result().map_err(|fault| fault.text)?;
+    errors.into_result().map_err(|fault| fault.text)?;
     Ok(all)
 }
 
-/// Error from decoding an object.
+/// An error from decoding an object.
 #[derive(Debug)]
-pub(crate) struct Fault {
-    /// Path of the invalid value, with the keys as the input spells them. Empty if `text` already names the keys.
+pub(crate) struct DecodeError {
+    /// The path of the invalid value, with the keys spelled as in the input. Empty if `text` already names the keys.
     place: String,
     /// The error in Consul's wording.
     text: String,
 }
 
-impl Fault {
-    /// Returns whether the error has no separate path, as is the case for Consul's list of type errors.
+impl DecodeError {
+    /// Returns whether the error is a list of type errors in Consul's format. Such an error has no separate path.
     pub(crate) fn is_list(&self) -> bool {
         self.place.is_empty()
     }
 }
 
-impl From<String> for Fault {
+impl From<String> for DecodeError {
     fn from(text: String) -> Self {
         Self { place: String::new(), text }
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let colon = if self.place.is_empty() { "" } else { ": " };
         write!(f, "{}{colon}{}", self.place, self.text)
     }
 }
 
-/// Errors found while decoding.
+/// The errors collected while decoding.
 #[derive(Debug, Default)]
-struct Faults {
-    /// First invalid duration or unknown field, which is reported alone. Consul checks durations first, and stops at an invalid one.
-    first: RefCell<Option<Fault>>,
+struct DecodeErrors {
+    /// The first error about an invalid duration or an unknown field. If this error is set, it is the only one
+    /// reported, because Consul checks durations first and stops at an invalid one.
+    first: RefCell<Option<DecodeError>>,
     others: RefCell<Vec<String>>,
 }
 
-impl Faults {
+impl DecodeErrors {
     fn add(&self, fault: String) {
         self.others.borrow_mut().push(fault);
     }
 
-    fn into_result(self) -> Result<(), Fault> {
+    fn into_result(self) -> Result<(), DecodeError> {
         if let Some(fault) = self.first.into_inner() {
             return Err(fault);
         }
-        let mut faults = self.others.into_inner();
-        if faults.is_empty() {
+        let mut errors = self.others.into_inner();
+        if errors.is_empty() {
             return Ok(());
         }
-        faults.sort();
-        Err(format!("{} error(s) decoding:\n\n* {}", faults.len(), faults.join("\n* ")).into())
+        errors.sort();
+        Err(format!("{} error(s) decoding:\n\n* {}", errors.len(), errors.join("\n* ")).into())
     }
 }
 
-/// Fields of an object.
+/// Typed access to the fields of a JSON object. Type errors are recorded and reported when decoding ends.
 pub(crate) struct Fields<'v> {
     map: &'v Map<String, Value>,
-    /// Path of the object within the outermost one; empty for the outermost.
+    /// The path of this object within the root object. Empty for the root.
     path: String,
-    /// The same path, with the keys as the input spells them.
+    /// The path of this object, with the keys spelled as in the input.
     written: String,
-    faults: &'v Faults,
+    errors: &'v DecodeErrors,
 }
 
 impl Fields<'_> {
     /// Records an error, which makes decoding of the whole body fail.
     pub(crate) fn refuse(&self, reason: String) {
-        self.faults.add(reason);
+        self.errors.add(reason);
     }
 
-    /// Makes decoding of the whole body fail if the object has a field that is not in `known`. Names are compared case-insensitively.
+    /// Records an error if the object has a field that is not in `known`. The error makes decoding of the whole body
+    /// fail. Names are compared case-insensitively.
     pub(crate) fn only(&self, known: &[&[&str]]) {
         let is_known = |key: &str| known.iter().copied().flatten().any(|name| name.eq_ignore_ascii_case(key));
         if let Some(key) = self.map.keys().find(|key| !is_known(key)) {
-            self.faults.first.borrow_mut().get_or_insert_with(|| format!("json: unknown field {key:?}").into());
+            self.errors.first.borrow_mut().get_or_insert_with(|| format!("json: unknown field {key:?}").into());
         }
     }
 
@@ -137,12 +141,12 @@ impl Fields<'_> {
         self.value(name).is_some_and(Value::is_string)
     }
 
-    /// Reads a string; empty if absent.
+    /// Reads a string, or returns an empty string if the field is absent.
     pub(crate) fn text(&self, name: &str) -> String {
         self.text_of("string", name)
     }
 
-    /// Reads a check ID, which has its own type name in Consul's errors.
+    /// Reads a check ID. Consul's errors use a different type name for check IDs than for other strings.
     pub(crate) fn check_id(&self, name: &str) -> String {
         self.text_of("types.CheckID", name)
     }
@@ -155,25 +159,25 @@ impl Fields<'_> {
         }
     }
 
-    /// Reads an integer, truncating any fraction; 0 if absent.
+    /// Reads an integer, truncating any fraction. Returns 0 if the field is absent.
     pub(crate) fn number(&self, name: &str) -> i64 {
         match self.value(name) {
             None => 0,
-            Some(value) => whole(value).unwrap_or_else(|| {
+            Some(value) => to_integer(value).unwrap_or_else(|| {
                 self.wrong_type(value, "int", &self.path_of(name));
                 0
             }),
         }
     }
 
-    /// Reads an unsigned integer, truncating any fraction; 0 if absent.
+    /// Reads an unsigned integer, truncating any fraction. Returns 0 if the field is absent.
     pub(crate) fn unsigned(&self, name: &str) -> u64 {
         let Some(value) = self.value(name) else { return 0 };
         let path = self.path_of(name);
         match (value.as_u64(), value.as_f64()) {
             (Some(number), _) => number,
             (None, Some(float)) if float < 0.0 => {
-                self.faults.add(format!("cannot parse '{path}', {float:.6} overflows uint"));
+                self.errors.add(format!("cannot parse '{path}', {float:.6} overflows uint"));
                 0
             }
             (None, Some(float)) => float as u64,
@@ -184,13 +188,13 @@ impl Fields<'_> {
         }
     }
 
-    /// Deserializes a value with serde; the default if absent.
+    /// Deserializes a field with serde, or returns the default if the field is absent.
     pub(crate) fn any<T: serde::de::DeserializeOwned + Default>(&self, name: &str) -> T {
         let read = self.value(name).map(T::deserialize).transpose();
         read.map_err(|why| self.refuse(format!("'{}': {why}", self.path_of(name)))).ok().flatten().unwrap_or_default()
     }
 
-    /// Reads a boolean; false if absent.
+    /// Reads a boolean, or returns false if the field is absent.
     pub(crate) fn flag(&self, name: &str) -> bool {
         match self.value(name) {
             None => false,
@@ -202,16 +206,16 @@ impl Fields<'_> {
         }
     }
 
-    /// Reads a duration in nanoseconds, which may be negative; 0 if absent.
+    /// Reads a duration in nanoseconds, which may be negative. Returns 0 if the field is absent.
     pub(crate) fn nanos(&self, name: &str) -> i64 {
         let nanos = match self.value(name) {
             None => Some(0),
             Some(Value::String(text)) => duration::parse_nanos(text).or_else(|| {
-                let fault = || Fault { place: self.written_path_of(name), text: duration::why_not(text) };
-                self.faults.first.borrow_mut().get_or_insert_with(fault);
+                let fault = || DecodeError { place: self.written_path_of(name), text: duration::why_not(text) };
+                self.errors.first.borrow_mut().get_or_insert_with(fault);
                 None
             }),
-            Some(value) => whole(value).or_else(|| {
+            Some(value) => to_integer(value).or_else(|| {
                 self.wrong_type(value, "time.Duration", &self.path_of(name));
                 None
             }),
@@ -219,20 +223,20 @@ impl Fields<'_> {
         nanos.unwrap_or(0)
     }
 
-    /// Reads a list of strings; `None` if absent.
+    /// Reads a list of strings, or returns `None` if the field is absent.
     pub(crate) fn texts(&self, name: &str) -> Option<Vec<String>> {
         let path = self.path_of(name);
         self.value(name).map(|value| self.as_texts(value, &path))
     }
 
-    /// Reads a list of check IDs; `None` if absent.
+    /// Reads a list of check IDs, or returns `None` if the field is absent.
     pub(crate) fn check_ids(&self, name: &str) -> Option<Vec<String>> {
         let path = self.path_of(name);
         let elements = self.elements(self.value(name)?, &path).iter().enumerate();
         Some(elements.map(|(at, value)| self.as_text(value, "types.CheckID", &format!("{path}[{at}]"))).collect())
     }
 
-    /// Reads a map of strings; `None` if absent.
+    /// Reads a map of strings, or returns `None` if the field is absent.
     pub(crate) fn pairs(&self, name: &str) -> Option<BTreeMap<String, String>> {
         self.entries(name, |value, path| self.as_text(value, "string", path))
     }
@@ -252,13 +256,13 @@ impl Fields<'_> {
         Some(map.iter().map(|(key, value)| (key.clone(), read(value, &format!("{path}[{key}]")))).collect())
     }
 
-    /// Reads an object; `None` if absent.
+    /// Reads an object, or returns `None` if the field is absent.
     pub(crate) fn object<T>(&self, name: &str, read: impl FnOnce(&Fields<'_>) -> T) -> Option<T> {
         let path = (self.path_of(name), self.written_path_of(name));
         self.value(name).and_then(|value| self.as_object(value, path, read))
     }
 
-    /// Reads a map of objects and skips `null`.
+    /// Reads a map of objects, skipping `null` values.
     pub(crate) fn objects_by_name<T>(&self, name: &str, read: impl Fn(&Fields<'_>) -> T) -> BTreeMap<String, T> {
         let read = |value: &Value, path: &str| match value {
             Value::Null => None,
@@ -268,7 +272,7 @@ impl Fields<'_> {
         entries.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
     }
 
-    /// Reads a list of objects and skips `null`.
+    /// Reads a list of objects, skipping `null` elements.
     pub(crate) fn objects<T>(&self, name: &str, read: impl Fn(&Fields<'_>) -> T) -> Vec<T> {
         let (path, written) = (self.path_of(name), self.written_path_of(name));
         let Some(value) = self.value(name) else { return Vec::new() };
@@ -277,13 +281,13 @@ impl Fields<'_> {
         elements.filter_map(|(at, value)| self.as_object(value, paths(at), &read)).collect()
     }
 
-    /// Returns a field's value.
+    /// Returns a field's value, or `None` if the field is absent or `null`.
     pub(crate) fn value(&self, name: &str) -> Option<&Value> {
         self.entry(name).map(|(_, value)| value).filter(|value| !value.is_null())
     }
 
-    /// Returns a field's key and value. An exact match takes precedence, then a case-insensitive match, then a match that also ignores
-    /// underscores.
+    /// Returns a field's key and value. Prefers an exact match of the name, then a case-insensitive match, and then a
+    /// match that also ignores underscores.
     fn entry(&self, name: &str) -> Option<(&String, &Value)> {
         let in_any_case = || self.map.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
         let underscored = || self.map.iter().find(|(key, _)| key.replace('_', "").eq_ignore_ascii_case(name));
@@ -309,7 +313,7 @@ impl Fields<'_> {
             self.not_a_map(value, &path);
             return None;
         };
-        Some(read(&Fields { map, path, written, faults: self.faults }))
+        Some(read(&Fields { map, path, written, errors: self.errors }))
     }
 
     fn as_text(&self, value: &Value, wanted: &str, path: &str) -> String {
@@ -333,7 +337,7 @@ impl Fields<'_> {
             Value::Array(elements) => elements,
             other => {
                 let kind = kind(other);
-                self.faults.add(format!("'{path}': source data must be an array or slice, got {kind}"));
+                self.errors.add(format!("'{path}': source data must be an array or slice, got {kind}"));
                 &[]
             }
         }
@@ -341,16 +345,16 @@ impl Fields<'_> {
 
     fn wrong_type(&self, value: &Value, wanted: &str, path: &str) {
         let found = go_type(value);
-        self.faults.add(format!("'{path}' expected type '{wanted}', got unconvertible type '{found}'"));
+        self.errors.add(format!("'{path}' expected type '{wanted}', got unconvertible type '{found}'"));
     }
 
     fn not_a_map(&self, value: &Value, path: &str) {
-        self.faults.add(format!("'{path}' expected a map, got '{}'", kind(value)));
+        self.errors.add(format!("'{path}' expected a map, got '{}'", kind(value)));
     }
 }
 
 /// Converts a number to an integer, truncating any fraction.
-fn whole(value: &Value) -> Option<i64> {
+fn to_integer(value: &Value) -> Option<i64> {
     value.as_i64().or_else(|| value.as_f64().map(|float| float as i64))
 }
 
@@ -386,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_found_in_any_spelling_the_exact_one_first() {
+    fn field_names_match_in_any_spelling_and_an_exact_match_wins() {
         let found = |value: Value| object(&value, |fields| fields.text("ServiceID")).unwrap();
         assert_eq!(found(json!({"serviceid": "a", "ServiceID": "b"})), "b");
         assert_eq!(found(json!({"service_id": "c", "SERVICEID": "a"})), "a");
@@ -396,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn values_have_their_types() {
+    fn values_are_decoded_by_type() {
         let value = json!({"N": 80.9, "B": true, "T": ["x", null], "P": {"a": "b", "c": null}, "S": "1m", "I": 1500, "M": "-5s",
             "L": {"h": ["v"]}, "O": {"N": -3}, "A": [{"N": 1}, null, {}]});
         object(&value, |fields| {

@@ -13,31 +13,31 @@ use crate::params::Params;
 use crate::response::{HttpResponse, Refusal, Target};
 use crate::{fields, go_json};
 
-/// All routes, grouped by subject.
+/// The route table: all routes, grouped by subject.
 pub(crate) type Table = &'static [(&'static str, &'static [Route])];
 
-/// Row of the route table: a path and its methods.
+/// A row of the route table: a path and its methods.
 #[derive(Debug)]
 pub struct Route {
-    /// HTTP methods, separated by `, `.
+    /// The HTTP methods, separated by `, `.
     pub(crate) methods: &'static str,
-    /// Path below `/v1/`. If the path ends with a slash, a name follows it.
+    /// The path relative to `/v1/`. If the path ends with a slash, a name follows it.
     pub(crate) path: &'static str,
-    /// Placeholder for the name as the documentation shows it, with any suffix, such as `<name>/execute`.
+    /// The placeholder for the name, as the documentation shows it. Includes any suffix, as in `<name>/execute`.
     pub(crate) name: &'static str,
     pub(crate) parse: fn(Form<'_>) -> Parsing,
-    /// Query parameters other than `token` and `pretty`, separated by spaces.
+    /// The query parameters other than `token` and `pretty`, separated by spaces.
     pub(crate) params: &'static str,
-    /// Permissions that the token needs, for the documentation.
+    /// The permissions that the token needs, for the documentation.
     pub(crate) needs: &'static str,
-    /// Documentation page that explains the route, relative to `docs/`.
+    /// The documentation page that explains the route, relative to `docs/`.
     pub(crate) page: &'static str,
-    /// Description of the route, for the documentation.
+    /// A description of the route, for the documentation.
     pub(crate) summary: &'static str,
 }
 
 impl Route {
-    /// Returns the path below `/v1/`, without the name at its end.
+    /// Returns the path relative to `/v1/`, without the trailing name.
     #[must_use]
     pub const fn path(&self) -> &'static str {
         self.path
@@ -49,13 +49,16 @@ impl Route {
     }
 
     /// Returns the suffix after the name, such as `/execute`.
-    pub(crate) fn behind_name(&self) -> &'static str {
+    pub(crate) fn name_suffix(&self) -> &'static str {
+        if self.name.ends_with('>') {
+            return "";
+        }
         self.name.split_once('>').map_or("", |(_, end)| end)
     }
 
-    /// Returns whether this row lists `method`.
+    /// Returns whether this route lists `method`.
     pub(crate) fn has(&self, method: &Method) -> bool {
-        // Most rows have one method, and this runs for every request.
+        // Avoid splitting if possible: most routes have one method, and this runs for every request.
         let has_several = self.methods.len() > "DELETE".len();
         if has_several {
             self.methods.split(", ").any(|own| own == method.as_str())
@@ -64,7 +67,7 @@ impl Route {
         }
     }
 
-    /// Returns the methods of all rows with this path, for the `Allow` header.
+    /// Returns the methods of all routes with this path, for the `Allow` header.
     pub(crate) fn allowed(&self, table: Table) -> String {
         let of_path = table.iter().flat_map(|(_, routes)| *routes).filter(|route| route.path == self.path);
         let mut methods: Vec<_> = of_path.map(|route| route.methods).collect();
@@ -73,23 +76,23 @@ impl Route {
     }
 }
 
-/// HTTP request, as the endpoint parsers receive it.
+/// An HTTP request in the form that the endpoint parsers receive.
 #[derive(Clone, Copy)]
 pub(crate) struct Form<'f> {
     pub(crate) route: &'static Route,
     pub(crate) table: Table,
     pub(crate) method: &'f Method,
-    /// Name at the end of the path. It may contain slashes or be empty.
+    /// The name at the end of the path. It may contain slashes or be empty.
     pub(crate) name: &'f [u8],
     pub(crate) params: &'f Params<'f>,
     pub(crate) headers: &'f HeaderMap,
-    /// ACL token, from the parameter or the header.
+    /// The ACL token, from the query parameter or the header.
     pub(crate) token: Option<&'f str>,
-    /// Datacenter whose servers store the ACL tokens; `None` without access control.
+    /// The datacenter whose servers store the ACL tokens, or `None` if access control is disabled.
     pub(crate) acl_datacenter: Option<&'f str>,
-    /// Body, if it has been read.
+    /// The request body, if it has been read.
     pub(crate) body: &'f Cell<Option<Bytes>>,
-    /// Callback that logs warnings about a registration.
+    /// A callback that logs warnings about a registration.
     pub(crate) remark: &'f dyn Fn(Vec<String>),
 }
 
@@ -103,13 +106,13 @@ impl Form<'_> {
         }
     }
 
-    /// Takes the body. If the body has not been read yet, parsing stops here and restarts once it has. Parsers should therefore first run
-    /// the checks that do not need the body.
+    /// Takes the body. If the body has not been read yet, fails with `NeedsBody`. The caller then reads the body and
+    /// runs the parser again. Parsers should therefore take the body only after the checks that do not need it.
     pub(crate) fn body(&self) -> Result<Bytes, Unparsed> {
         self.body.take().ok_or(Unparsed::NeedsBody)
     }
 
-    /// Returns a call to the datacenter that `?dc` names.
+    /// Returns a call to the datacenter selected by `?dc`.
     pub(crate) fn call(&self, request: impl Into<api::Request>, shape: Shape) -> Parsing {
         Ok(Parsed::Call(ApiCall { request: request.into(), datacenter: self.params.datacenter(), shape }))
     }
@@ -120,7 +123,7 @@ impl Form<'_> {
     }
 }
 
-/// Result of a parser.
+/// The result of an endpoint parser.
 pub(crate) type Parsing = Result<Parsed, Unparsed>;
 
 /// A parsed request.
@@ -132,18 +135,20 @@ pub(crate) type Parsing = Result<Parsed, Unparsed>;
 pub enum Parsed {
     /// A call to the agent.
     Call(ApiCall),
-    /// A request that the server handles itself, after checking that the token has the permission, if one is given.
+    /// A request that the HTTP server handles itself. If a permission is given, the server first checks that the
+    /// caller's token has that permission.
     Server(Option<Permission>, ServerTask),
 }
 
-/// A request that needs a stream, a file or access to the process, and so cannot be served by a single call to the agent.
+/// A request that cannot be served by a single call to the agent, because it needs a stream, a file or access to the
+/// process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerTask {
     /// `GET /v1/agent/host`.
     DescribeHost,
     /// `GET /v1/agent/metrics`, as JSON.
     JsonMetrics,
-    /// `GET /v1/agent/metrics`, in the text format of Prometheus.
+    /// `GET /v1/agent/metrics`, in the Prometheus text format.
     PrometheusMetrics,
     /// `PUT /v1/agent/reload`.
     Reload,
@@ -166,7 +171,7 @@ pub enum ServerTask {
 pub enum Unparsed {
     /// The body must be read first.
     NeedsBody,
-    /// The body must be read first. It is a transaction, which has a higher size limit.
+    /// The body must be read first, with the higher size limit for transactions.
     NeedsTransaction,
     /// The request is invalid.
     Refused(Refusal),
@@ -178,34 +183,36 @@ impl From<Refusal> for Unparsed {
     }
 }
 
-/// Core call and the shape of its HTTP response.
+/// A call to the engine, and the shape of its HTTP response.
 #[derive(Debug, PartialEq)]
 pub struct ApiCall {
     pub(crate) request: api::Request,
-    /// Target datacenter; `None` for the agent's own.
+    /// The target datacenter, or `None` for the agent's datacenter.
     pub(crate) datacenter: Option<String>,
     pub(crate) shape: Shape,
 }
 
-/// Shape of an HTTP response.
+/// The format in which a reply is converted to an HTTP response.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Shape {
-    /// JSON body.
+    /// A JSON body.
     Json,
-    /// JSON list of members, including the tags that are specific to Lictor.
+    /// A JSON list of members, including the Lictor-specific tags.
     AllTags,
-    /// JSON body with the headers of a read, which are present even if the read fails.
+    /// A JSON body with the read metadata headers, which are present even if the read fails.
     Read,
     /// Server-sent events instead of JSON lines.
     EventStream,
-    /// Status without a body.
+    /// A status code without a body.
     Empty,
-    /// Response built by an endpoint-specific function. If the function returns `None`, the response is the same as for `Json`.
+    /// A response built by an endpoint-specific function. If the function returns `None`, the response is the same as
+    /// for `Json`.
     Own(fn(&Reply, Target<'_>) -> Option<HttpResponse>),
 }
 
 impl PartialEq for Shape {
-    /// Compares functions by address. A function may have several addresses; equal `Question`s are then merely not coalesced.
+    /// Compares shapes, and compares their functions by address. A function may have several addresses, so equal shapes
+    /// may compare as unequal. At worst, two equal `Question`s are then not coalesced.
     fn eq(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Own(one), Self::Own(other)) => fn_addr_eq(*one, *other),
@@ -214,12 +221,12 @@ impl PartialEq for Shape {
     }
 }
 
-/// Decodes a JSON object from a body by Consul's lenient rules.
+/// Decodes a JSON object from a body with Consul's lenient rules.
 pub(crate) fn decoded<T>(body: &Bytes, read: impl FnOnce(&fields::Fields<'_>) -> T) -> Result<T, Refusal> {
     parsed(body, |value| fields::object(value, read))
 }
 
-/// Decodes a body with `read`, which takes a JSON value so that it can also be used for configuration files.
+/// Decodes a body with `read`. `read` takes a JSON value, so the same function can also parse configuration files.
 pub(crate) fn parsed<T>(
     body: &Bytes,
     read: impl FnOnce(&serde_json::Value) -> Result<T, String>,
@@ -228,12 +235,13 @@ pub(crate) fn parsed<T>(
     read.map_err(|why| Refusal::bad_request(format!("Request decode failed: {why}")))
 }
 
-/// Converts a segment of a path to text.
+/// Converts a path segment to a string, replacing invalid UTF-8.
 pub fn text(name: &[u8]) -> String {
     String::from_utf8_lossy(name).into_owned()
 }
 
-/// Converts a path segment to text. Fails with status 400 and the message `or` if the segment is empty.
+/// Converts a path segment to a string. If the segment is empty, fails with status 400 and uses the argument `or` as
+/// the error message.
 pub(crate) fn required(name: &[u8], or: &'static str) -> Result<String, Refusal> {
     if name.is_empty() { Err(Refusal::bad_request(or)) } else { Ok(text(name)) }
 }

@@ -1,5 +1,5 @@
-//! JSON parser that behaves like Go's decoder: it reads the first value and ignores the rest, replaces invalid UTF-8, and reports errors in
-//! Go's wording, which clients show to users.
+//! A JSON parser for request bodies that behaves like Go's decoder. The parser reads the first value, ignores the rest,
+//! and replaces invalid UTF-8. Errors use Go's wording, because clients show them to users.
 
 use lictor_core::hcl::{Level, TooDeep};
 use serde_json::{Map, Number, Value};
@@ -28,21 +28,21 @@ struct Reader<'t> {
 }
 
 impl Reader<'_> {
-    /// Skips white space and returns the next byte without consuming it.
+    /// Skips whitespace and returns the next byte without consuming it.
     fn peek(&mut self) -> Option<u8> {
-        while let Some(b' ' | b'\t' | b'\r' | b'\n') = self.here() {
+        while let Some(b' ' | b'\t' | b'\r' | b'\n') = self.current() {
             self.at += 1;
         }
-        self.here()
+        self.current()
     }
 
-    fn here(&self) -> Option<u8> {
+    fn current(&self) -> Option<u8> {
         self.text.get(self.at).copied()
     }
 
-    /// Returns the error for the next byte, or for the end of the text.
+    /// Returns the error message for an unexpected next byte or an unexpected end of input.
     fn unexpected(&self, context: &str) -> String {
-        match self.here() {
+        match self.current() {
             Some(byte) => format!("invalid character {} {context}", quoted(byte)),
             None => "unexpected EOF".to_owned(),
         }
@@ -110,7 +110,7 @@ impl Reader<'_> {
 
     fn literal(&mut self, word: &'static str, value: Value) -> Result<Value, String> {
         for expected in word.bytes() {
-            if self.here() != Some(expected) {
+            if self.current() != Some(expected) {
                 let context = format!("in literal {word} (expecting {})", quoted(expected));
                 return Err(self.unexpected(&context));
             }
@@ -121,22 +121,22 @@ impl Reader<'_> {
 
     fn number(&mut self) -> Result<Value, String> {
         let start = self.at;
-        if self.here() == Some(b'-') {
+        if self.current() == Some(b'-') {
             self.at += 1;
         }
-        // No digit may follow a leading zero: it ends the number.
-        if self.here() == Some(b'0') {
+        // A leading zero ends the integer part, so no digit may follow it.
+        if self.current() == Some(b'0') {
             self.at += 1;
         } else {
             self.digits("in numeric literal")?;
         }
-        if self.here() == Some(b'.') {
+        if self.current() == Some(b'.') {
             self.at += 1;
             self.digits("after decimal point in numeric literal")?;
         }
-        if let Some(b'e' | b'E') = self.here() {
+        if let Some(b'e' | b'E') = self.current() {
             self.at += 1;
-            if let Some(b'+' | b'-') = self.here() {
+            if let Some(b'+' | b'-') = self.current() {
                 self.at += 1;
             }
             self.digits("in exponent of numeric literal")?;
@@ -152,10 +152,10 @@ impl Reader<'_> {
 
     /// Consumes one or more digits.
     fn digits(&mut self, context: &str) -> Result<(), String> {
-        if !self.here().is_some_and(|byte| byte.is_ascii_digit()) {
+        if !self.current().is_some_and(|byte| byte.is_ascii_digit()) {
             return Err(self.unexpected(context));
         }
-        while self.here().is_some_and(|byte| byte.is_ascii_digit()) {
+        while self.current().is_some_and(|byte| byte.is_ascii_digit()) {
             self.at += 1;
         }
         Ok(())
@@ -166,11 +166,11 @@ impl Reader<'_> {
         self.at += 1;
         loop {
             let start = self.at;
-            while self.here().is_some_and(|byte| !matches!(byte, b'"' | b'\\' | 0..0x20)) {
+            while self.current().is_some_and(|byte| !matches!(byte, b'"' | b'\\' | 0..0x20)) {
                 self.at += 1;
             }
             push_bytes(&mut text, &self.text[start..self.at]);
-            match self.here() {
+            match self.current() {
                 Some(b'"') => break,
                 Some(b'\\') => self.escape(&mut text)?,
                 _ => return Err(self.unexpected("in string literal")),
@@ -183,7 +183,7 @@ impl Reader<'_> {
     /// Parses an escape sequence.
     fn escape(&mut self, text: &mut String) -> Result<(), String> {
         self.at += 1;
-        let plain = match self.here() {
+        let plain = match self.current() {
             Some(byte @ (b'"' | b'\\' | b'/')) => char::from(byte),
             Some(b'b') => '\u{8}',
             Some(b'f') => '\u{c}',
@@ -206,7 +206,7 @@ impl Reader<'_> {
     fn unit(&mut self) -> Result<u16, String> {
         let mut unit = 0;
         for _ in 0..4 {
-            let digit = self.here().and_then(|byte| char::from(byte).to_digit(16));
+            let digit = self.current().and_then(|byte| char::from(byte).to_digit(16));
             let Some(digit) = digit else { return Err(self.unexpected("in \\u hexadecimal character escape")) };
             unit = unit << 4 | digit as u16;
             self.at += 1;
@@ -214,7 +214,8 @@ impl Reader<'_> {
         Ok(unit)
     }
 
-    /// Appends the character that begins with the UTF-16 unit `unit`. An unpaired surrogate is replaced.
+    /// Appends the character that begins with the UTF-16 code unit `unit`. An unpaired surrogate is replaced with
+    /// U+FFFD.
     fn surrogates(&mut self, unit: u16, text: &mut String) -> Result<(), String> {
         let rest = self.at;
         if (0xd800..0xdc00).contains(&unit) && self.text[rest..].starts_with(b"\\u") {
@@ -232,7 +233,7 @@ impl Reader<'_> {
     }
 }
 
-/// Appends bytes as text and replaces those that are not UTF-8.
+/// Appends `bytes` to `text`, replacing each byte of invalid UTF-8 with U+FFFD.
 fn push_bytes(text: &mut String, bytes: &[u8]) {
     for chunk in bytes.utf8_chunks() {
         text.push_str(chunk.valid());
@@ -272,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_value_counts() {
+    fn only_the_first_value_is_parsed() {
         let cases = [
             (" {} x", json!({})),
             ("null", Value::Null),
@@ -319,14 +320,14 @@ mod tests {
     }
 
     #[test]
-    fn broken_characters_are_replaced() {
+    fn invalid_characters_are_replaced() {
         assert_eq!(value(b"\"a\xff\xc3b\""), Ok(json!("a\u{fffd}\u{fffd}b")));
         assert_eq!(read("\"\\ud83dx\""), Ok(json!("\u{fffd}x")));
         assert_eq!(read("\"\\ud83d\\u0041\\ude00\""), Ok(json!("\u{fffd}A\u{fffd}")));
     }
 
     #[test]
-    fn nesting_has_an_end() {
+    fn nesting_depth_is_limited() {
         for (open, close) in [("[", "]"), ("{\"a\":[", "]}")] {
             let nested = |levels: usize| open.repeat(levels) + &close.repeat(levels);
             let most = MAX_LEVELS / close.len();
@@ -339,7 +340,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_or_refused_without_panic(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
+        fn arbitrary_bytes_never_cause_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
             let _ = value(&bytes);
         }
 
@@ -351,7 +352,7 @@ mod tests {
         }
 
         #[test]
-        fn it_accepts_what_serde_accepts(text in "[\\[\\]{}:,\"0-9eE.+\\-a\\\\ untrlfs]{0,12}") {
+        fn accepts_everything_that_serde_json_accepts(text in "[\\[\\]{}:,\"0-9eE.+\\-a\\\\ untrlfs]{0,12}") {
             let other = serde_json::from_str::<Value>(&text);
             if other.is_ok() {
                 prop_assert!(read(&text).is_ok(), "{}", text);

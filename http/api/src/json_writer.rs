@@ -1,19 +1,27 @@
-//! JSON in Go's layout: compact or indented by four spaces, with `<`, `>`, `&`, U+2028 and U+2029 escaped so that it
-//! can be embedded in HTML.
+//! Writes JSON in the same layout as Go, either compact or indented by four spaces. The characters `<`, `>`, `&`,
+//! U+2028 and U+2029 are escaped, so that the JSON can be embedded in HTML. Byte strings are written in base64.
+//!
+//! This module uses `serde_json` only to format numbers and punctuation. The serializer of `serde_json` scans every
+//! field name for characters to escape, and Go's escapes would need a second scan. Together, these scans would take
+//! most of the time spent on a response.
+
+mod serializer;
+mod strings;
 
 use std::io;
 
 use serde::Serialize;
-use serde_json::ser::{CharEscape, CompactFormatter, Formatter, PrettyFormatter, Serializer};
+use serde_json::ser::{CompactFormatter, PrettyFormatter};
 
-/// Writes `value`. With `pretty`, the JSON is indented and ends with a newline. Fails only if `out` fails: serialization itself cannot
-/// fail, because no response has a map with non-string keys.
+use serializer::Serializer;
+
+/// Writes `value` as JSON. If `pretty` is set, the JSON is indented and ends with a newline. Fails only if writing to
+/// `out` fails. Serialization itself cannot fail, because all map keys in responses are strings or integers.
 pub(crate) fn write(value: &impl Serialize, pretty: bool, out: &mut impl io::Write) -> io::Result<()> {
     let written = if pretty {
-        let inner = PrettyFormatter::with_indent(b"    ");
-        value.serialize(&mut Serializer::with_formatter(&mut *out, Escaping { inner }))
+        value.serialize(&mut Serializer::new(&mut *out, PrettyFormatter::with_indent(b"    ")))
     } else {
-        value.serialize(&mut Serializer::with_formatter(&mut *out, Escaping { inner: CompactFormatter }))
+        value.serialize(&mut Serializer::new(&mut *out, CompactFormatter))
     };
     written.map_err(|error| {
         assert!(error.is_io(), "failed to serialize a response as JSON: {error}");
@@ -30,69 +38,6 @@ pub(crate) fn to_vec(value: &impl Serialize, pretty: bool) -> Vec<u8> {
     out
 }
 
-/// Formatter that adds Go's escapes to another formatter.
-struct Escaping<F> {
-    inner: F,
-}
-
-/// Writes a part of a string with Go's escapes.
-#[cold]
-fn write_escaped<W: ?Sized + io::Write>(writer: &mut W, bytes: &[u8]) -> io::Result<()> {
-    let mut start = 0;
-    for (at, byte) in bytes.iter().enumerate() {
-        let escape = match byte {
-            b'<' => "\\u003c",
-            b'>' => "\\u003e",
-            b'&' => "\\u0026",
-            // U+2028 and U+2029 are E2 80 A8 and E2 80 A9.
-            0xa8 if bytes[..at].ends_with(&[0xe2, 0x80]) => "\\u2028",
-            0xa9 if bytes[..at].ends_with(&[0xe2, 0x80]) => "\\u2029",
-            _ => continue,
-        };
-        let end = if escape.starts_with("\\u2") { at - 2 } else { at };
-        writer.write_all(&bytes[start..end])?;
-        writer.write_all(escape.as_bytes())?;
-        start = at + 1;
-    }
-    writer.write_all(&bytes[start..])
-}
-
-/// Delegates the layout to the inner formatter.
-macro_rules! layout {
-    ($($method:ident($($arg:ident: $type:ty),*);)*) => {
-        $(fn $method<W: ?Sized + io::Write>(&mut self, writer: &mut W $(, $arg: $type)*) -> io::Result<()> {
-            self.inner.$method(writer $(, $arg)*)
-        })*
-    };
-}
-
-impl<F: Formatter> Formatter for Escaping<F> {
-    #[inline]
-    fn write_string_fragment<W: ?Sized + io::Write>(&mut self, writer: &mut W, fragment: &str) -> io::Result<()> {
-        let bytes = fragment.as_bytes();
-        // A fold without an early exit lets the compiler vectorize the scan.
-        let may_need_escape = bytes.iter().fold(false, |may, byte| may | matches!(byte, b'<' | b'>' | b'&' | 0xe2));
-        if may_need_escape { write_escaped(writer, bytes) } else { writer.write_all(bytes) }
-    }
-
-    fn write_char_escape<W: ?Sized + io::Write>(&mut self, writer: &mut W, escape: CharEscape) -> io::Result<()> {
-        self.inner.write_char_escape(writer, escape)
-    }
-
-    layout! {
-        begin_array();
-        end_array();
-        begin_array_value(first: bool);
-        end_array_value();
-        begin_object();
-        end_object();
-        begin_object_key(first: bool);
-        end_object_key();
-        begin_object_value();
-        end_object_value();
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -105,22 +50,75 @@ mod tests {
     }
 
     #[test]
-    fn compact_json_has_no_blanks_and_escapes_what_a_page_would_misread() {
+    fn compact_json_has_no_spaces_and_escapes_html_characters() {
         let value = json!(["<a href=\"x\">&\u{2028}\u{2029}\u{20ac}\n"]);
         assert_eq!(text(&value, false), "[\"\\u003ca href=\\\"x\\\"\\u003e\\u0026\\u2028\\u2029\u{20ac}\\n\"]");
     }
 
     #[test]
-    fn pretty_json_is_indented_by_four_blanks() {
+    fn pretty_json_is_indented_by_four_spaces() {
         assert_eq!(text(&json!({"a": [1, {}], "b": []}), true), {
             "{\n    \"a\": [\n        1,\n        {}\n    ],\n    \"b\": []\n}\n"
         });
         assert_eq!(text(&json!(true), true), "true\n");
     }
 
+    /// Serializes `value` with `serde_json`, and adds Go's escapes. Tests use the result as the expected output.
+    fn reference(value: &impl Serialize, pretty: bool) -> String {
+        let mut out = Vec::new();
+        if pretty {
+            let formatter = PrettyFormatter::with_indent(b"    ");
+            value.serialize(&mut serde_json::Serializer::with_formatter(&mut out, formatter)).unwrap();
+            out.push(b'\n');
+        } else {
+            serde_json::to_writer(&mut out, value).unwrap();
+        }
+        let escape = |text: String, sign: char| text.replace(sign, &format!("\\u{:04x}", u32::from(sign)));
+        ['<', '>', '&', '\u{2028}', '\u{2029}'].into_iter().fold(String::from_utf8(out).unwrap(), escape)
+    }
+
+    #[test]
+    fn every_kind_of_value_is_written_as_serde_json_writes_it() {
+        #[derive(Serialize)]
+        enum Kind {
+            Unit,
+            Newtype(Option<char>),
+            Tuple(i8, u128),
+            Struct { float: f32, unit: () },
+        }
+        #[derive(Serialize)]
+        struct Flat {
+            #[serde(flatten)]
+            rest: std::collections::BTreeMap<u16, [f64; 2]>,
+            kinds: Vec<Kind>,
+        }
+        let kinds = vec![
+            Kind::Unit,
+            Kind::Newtype(Some('<')),
+            Kind::Tuple(-1, u128::MAX),
+            Kind::Struct { float: 0.5, unit: () },
+        ];
+        let value = (Flat { rest: [(7, [f64::NAN, 1e300])].into(), kinds }, json!({"a": {}, "b": [[]], "c": null}));
+        for pretty in [false, true] {
+            assert_eq!(String::from_utf8(to_vec(&value, pretty)).unwrap(), reference(&value, pretty));
+        }
+    }
+
     proptest! {
         #[test]
-        fn what_is_written_reads_back_the_same(value in ".{0,40}", pretty: bool) {
+        fn strings_are_escaped_as_serde_json_escapes_them(value in "[\\x00-\\x7f\u{2027}-\u{202a}\u{20a8}\u{e4}]{0,40}") {
+            prop_assert_eq!(String::from_utf8(to_vec(&value, false)).unwrap(), reference(&value, false));
+        }
+
+        #[test]
+        fn bytes_are_written_in_base64(value in proptest::collection::vec(any::<u8>(), 0..1000)) {
+            use base64::Engine as _;
+            let expected = format!("\"{}\"", base64::engine::general_purpose::STANDARD.encode(&value));
+            prop_assert_eq!(to_vec(&bytes::Bytes::from(value), false), expected.into_bytes());
+        }
+
+        #[test]
+        fn written_json_round_trips(value in ".{0,40}", pretty: bool) {
             let value = json!({ "k": value });
             prop_assert_eq!(serde_json::from_slice::<serde_json::Value>(&to_vec(&value, pretty)).unwrap(), value);
         }

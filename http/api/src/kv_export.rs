@@ -1,4 +1,4 @@
-//! The format of `lictor kv export`, which the command line and the web UI both import.
+//! The file format of `lictor kv export`. Both the CLI and the web UI use this module to import such files.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::go_json;
 
-/// A list with one entry.
+/// An example export with one entry, for error messages.
 const EXAMPLE: &str = r#"[{"key": "shop/name", "flags": 0, "value": "eA=="}]"#;
 
 /// An entry of an export.
@@ -26,13 +26,13 @@ pub struct Exported {
 }
 
 impl Exported {
-    /// Creates an entry from a value that is not encoded yet.
+    /// Creates an entry, encoding `value` in base64.
     #[must_use]
     pub fn new(key: String, flags: u64, value: &[u8]) -> Self {
         Self { key, flags, value: STANDARD.encode(value) }
     }
 
-    /// Decodes the value. White space is ignored, because tools that encode in base64 break lines.
+    /// Decodes the value. Whitespace is ignored, because base64 tools often wrap lines.
     ///
     /// # Errors
     /// Fails if the value is not base64.
@@ -40,7 +40,7 @@ impl Exported {
         STANDARD.decode(self.value.split_ascii_whitespace().collect::<String>()).map_err(|error| error.to_string())
     }
 
-    /// Returns the key below a prefix, with one slash between them.
+    /// Returns `prefix` and the key, joined by exactly one slash.
     #[must_use]
     pub fn key_below(&self, prefix: &str) -> String {
         match prefix.trim_end_matches('/') {
@@ -65,7 +65,8 @@ pub fn parse(data: &[u8]) -> Result<Vec<Exported>, String> {
         .collect()
 }
 
-/// Parses an entry. A response of `/v1/kv` has capitalized field names, and null for an empty value.
+/// Parses an entry. Also accepts entries from a `/v1/kv` response, which have capitalized field names and `null` for an
+/// empty value.
 fn parse_entry(entry: Value) -> Result<Exported, String> {
     let Value::Object(fields) = entry else { return Err(format!("expected a JSON object, as in {EXAMPLE}")) };
     let given = fields.into_iter().filter(|(_, value)| !value.is_null());

@@ -9,28 +9,28 @@
 //! let api = Api::new(Options::new("dc1"));
 //! let request = http::Request::put("/v1/kv/color").body("blue".into())?;
 //! let Translation::Ask(question) = api.translate(request, Peer::local()) else { panic!("the request is valid") };
-//! // Here the owner of the agent makes `question.call`.
+//! // A real server would send `question.call` to the agent here.
 //! let response = question.respond(Ok(Response::Done(true)));
 //! assert_eq!(response.body(), "true");
 //! # Ok::<(), http::Error>(())
 //! ```
 //!
-//! Each module uses only those below it in this table.
+//! Each module depends only on the modules below it in this table.
 //!
 //! | module | subject |
 //! |---|---|
 //! | [`audit`] | the records of the audit log |
 //! | `translate` | **start here**: the steps from a request to a [`Question`] |
-//! | [`routes`], `reference` | the table of all routes, and its page in the manual |
-//! | `change_stream` | the sequence of calls behind `/v1/changes` |
+//! | [`routes`], `reference` | the table of all routes, and the reference page generated from it |
+//! | `change_stream` | the sequence of calls that serves `/v1/changes` |
 //! | `question`, `respond` | the conversion of the agent's reply into a response |
-//! | `endpoints` | the parsers and the JSON of each group of endpoints |
+//! | `endpoints` | the parsers and JSON encoders for each group of endpoints |
 //! | `read_params`, `cache_headers` | filters, `?max_stale` and `?cached` |
-//! | `cross_origin` | protection against requests from other sites' pages |
+//! | `cross_origin` | protection against cross-origin requests from web pages |
 //! | [`restrictions`] | blocked endpoints, and the addresses that may write |
-//! | `form`, [`params`], [`path`] | the parts of a request, as the parsers see them |
+//! | `form`, [`params`], [`path`] | the parts of a request that are passed to the parsers |
 //! | [`kv_export`] | the format of `lictor kv export` |
-//! | [`definition`], `unsupported_fields`, `fields`, [`go_json`] | decoding of JSON bodies by Consul's lenient rules |
+//! | [`definition`], `unsupported_fields`, `fields`, [`go_json`] | decoding of JSON bodies with Consul's lenient rules |
 //! | [`response`], `json_writer`, [`body_writer`] | status codes, headers and bodies |
 
 pub mod audit;
@@ -43,6 +43,7 @@ mod endpoints;
 mod fields;
 mod form;
 pub mod go_json;
+mod headers;
 mod json_writer;
 pub mod kv_export;
 mod options;

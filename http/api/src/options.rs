@@ -1,4 +1,4 @@
-//! Settings of the translation.
+//! The agent settings that `Api` needs to translate requests and responses.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,65 +8,65 @@ use serde_json::{Map, Value};
 
 use crate::restrictions::Restrictions;
 
-/// The settings of an agent that affect how requests are parsed and responses are shown.
+/// The agent settings that affect how requests are parsed and how responses are rendered.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Options {
-    /// The agent's datacenter, which is shown with each node. If it is empty, nodes are shown without one.
+    /// The agent's datacenter. Responses include it with each node, unless it is empty.
     pub datacenter: String,
-    /// The datacenter whose servers store the ACL tokens; `None` without access control.
+    /// The datacenter whose servers store the ACL tokens, or `None` if access control is disabled.
     pub acl_datacenter: Option<String>,
-    /// The host names by which browsers may reach the agent, besides its addresses.
+    /// The host names that browsers may use to reach the agent, in addition to its addresses.
     pub allowed_hosts: Vec<String>,
     /// The blocked endpoints, and the addresses that may write.
     pub restrictions: Restrictions,
     /// Whether clients on other machines may register checks that run programs.
     pub remote_scripts: bool,
-    /// Whether nodes of other datacenters are shown with their WAN addresses (`translate_wan_addrs`).
+    /// Whether responses use the WAN addresses for nodes of other datacenters (`translate_wan_addrs`).
     pub translates_addresses: bool,
-    /// The limit on connections from one address, which `/v1/agent/self` shows.
+    /// The limit on connections from one address, as reported by `/v1/agent/self`.
     pub connections_per_client: Option<usize>,
-    /// The TLS settings that `/v1/agent/self` shows.
+    /// The TLS settings, as reported by `/v1/agent/self`.
     pub tls: TlsSettings,
-    /// The source of the time of day, for timestamps in responses. Without one, it is always the Unix epoch.
+    /// The wall clock for timestamps in responses. If it is `None`, the time is always the Unix epoch.
     pub clock: Option<fn() -> SystemTime>,
-    /// The source of facts about the process, for `/v1/agent/self`.
+    /// The source of information about the process, for `/v1/agent/self`.
     pub process: Option<Arc<dyn Process>>,
 }
 
 impl Options {
-    /// Returns the defaults for an agent in this datacenter.
+    /// Returns the default options for an agent in `datacenter`.
     #[must_use]
     pub fn new(datacenter: impl Into<String>) -> Self {
         Self { datacenter: datacenter.into(), ..Self::default() }
     }
 }
 
-/// Facts that only the process around the agent knows.
+/// A source of information about the process that runs the agent. The engine does not have this information.
 pub trait Process: fmt::Debug + Send + Sync {
-    /// Returns the section `Stats.runtime`.
+    /// Returns the `Stats.runtime` section of `/v1/agent/self`.
     fn runtime(&self) -> Value;
 
-    /// Returns further keys of the section `DebugConfig`.
+    /// Returns additional keys for the `DebugConfig` section.
     fn debug_config(&self) -> Map<String, Value>;
 
-    /// Returns further sections of `Stats`.
+    /// Returns additional sections for `Stats`.
     fn statistics(&self) -> Map<String, Value> {
         Map::new()
     }
 }
 
-/// TLS settings of an agent, with the names of Consul's configuration keys.
+/// The TLS settings of an agent. The fields are named after Consul's configuration keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsSettings {
     /// Whether clients and peers need a certificate.
     pub verify_incoming: bool,
-    /// Whether connections to peers are encrypted, and their certificates verified.
+    /// Whether connections to peers are encrypted and the peers' certificates are verified.
     pub verify_outgoing: bool,
-    /// File with trusted authorities; empty if there is none.
+    /// The path of the file with the trusted CA certificates, or empty if there is none.
     pub ca_file: String,
-    /// File with the agent's certificate; empty if there is none.
+    /// The path of the agent's certificate, or empty if there is none.
     pub cert_file: String,
-    /// File with the key of the certificate; empty if there is none.
+    /// The path of the certificate's private key, or empty if there is none.
     pub key_file: String,
 }

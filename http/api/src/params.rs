@@ -1,4 +1,4 @@
-//! Query strings: the parameters that endpoints share, and the errors for invalid ones.
+//! Parses query strings and the parameters that many endpoints share, and reports invalid values.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -12,11 +12,11 @@ use crate::path::hex;
 use crate::response::{Layout, Refusal};
 use lictor_core::duration;
 
-/// Name and value.
+/// A parameter's name and value.
 type Pair<'q> = (Cow<'q, [u8]>, Cow<'q, [u8]>);
 
-/// Decoded parameters of a query string, in order. If a parameter occurs twice, the first value is used. A pair with a malformed escape is
-/// skipped, as in Go.
+/// The decoded parameters of a query string, in order. If a parameter occurs twice, the first value is used. A pair
+/// with a malformed escape is skipped, as in Go.
 #[derive(Debug, Default)]
 pub struct Params<'q> {
     pairs: Vec<Pair<'q>>,
@@ -25,6 +25,9 @@ pub struct Params<'q> {
 impl<'q> Params<'q> {
     /// Parses a query string.
     pub fn parse(query: &'q str) -> Self {
+        if query.is_empty() {
+            return Self { pairs: Vec::new() };
+        }
         let pairs = query.split('&').filter(|pair| !pair.is_empty()).filter_map(|pair| {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             Some((decode(name)?, decode(value)?))
@@ -37,7 +40,7 @@ impl<'q> Params<'q> {
         self.first(name).is_some()
     }
 
-    /// Returns the value of a parameter.
+    /// Returns the first value of a parameter.
     pub fn first(&self, name: &str) -> Option<&[u8]> {
         self.pairs.iter().find(|(n, _)| **n == *name.as_bytes()).map(|(_, value)| &**value)
     }
@@ -47,7 +50,7 @@ impl<'q> Params<'q> {
         self.pairs.iter().filter(move |(n, _)| **n == *name.as_bytes()).map(|(_, value)| &**value)
     }
 
-    /// Returns the value of a parameter as text, unless it is empty.
+    /// Returns the value of a parameter as text, or `None` if it is absent or empty.
     pub fn text(&self, name: &str) -> Option<Cow<'_, str>> {
         self.first(name).filter(|value| !value.is_empty()).map(String::from_utf8_lossy)
     }
@@ -65,12 +68,13 @@ impl<'q> Params<'q> {
         Err(Refusal::new(StatusCode::BAD_REQUEST, format!("Conflicting flags: {}", self.encode())))
     }
 
-    /// Returns the layout of a successful response.
+    /// Returns the formatting options for a successful response.
     pub fn layout(&self) -> Layout {
         Layout { pretty: self.has("pretty") }
     }
 
-    /// Reads the consistency mode, `wait` and `index`, which every read accepts. They are validated in the same order as in Consul.
+    /// Parses the consistency mode, `wait` and `index`, which every read accepts. They are validated in the same order
+    /// as in Consul.
     pub fn read_options(&self) -> Result<ReadOptions, Refusal> {
         if self.pairs.is_empty() {
             return Ok(ReadOptions::default());
@@ -78,17 +82,18 @@ impl<'q> Params<'q> {
         Ok(ReadOptions { consistency: self.consistency()?, wait: self.wait()?, index: self.index()? })
     }
 
-    /// Reads the options of a read that never blocks.
+    /// Parses the options of a read that never blocks. `wait` and `index` are validated but ignored.
     pub fn read_at_once(&self) -> Result<ReadOptions, Refusal> {
         self.read_options().map(|read| ReadOptions { consistency: read.consistency, ..ReadOptions::default() })
     }
 
-    /// Reads only `wait` and `index`, for blocking requests without a consistency mode.
+    /// Parses only `wait` and `index`, for blocking requests without a consistency mode.
     pub fn waiting(&self) -> Result<(Option<Duration>, Index), Refusal> {
         Ok((self.wait()?, self.index()?))
     }
 
-    /// Returns the target datacenter in lowercase, or `None` for the agent's own. Datacenter names are always lowercase.
+    /// Returns the target datacenter in lowercase, or `None` for the agent's datacenter. Datacenter names are always
+    /// lowercase.
     pub fn datacenter(&self) -> Option<String> {
         self.text("dc").map(|name| name.to_ascii_lowercase())
     }
@@ -135,7 +140,7 @@ impl<'q> Params<'q> {
     }
 }
 
-/// Reason why a text is not an unsigned 64-bit number.
+/// The reason why a string is not a valid unsigned 64-bit number.
 enum NotANumber {
     Syntax,
     Range,
@@ -163,7 +168,7 @@ fn parse_number(text: &[u8]) -> Result<u64, Refusal> {
     })
 }
 
-/// Decodes form encoding, in which a plus is a space. Returns `None` if an escape is malformed.
+/// Decodes form encoding, in which `+` stands for a space. Returns `None` if an escape is malformed.
 fn decode(text: &str) -> Option<Cow<'_, [u8]>> {
     let bytes = text.as_bytes();
     if !bytes.iter().any(|b| matches!(b, b'%' | b'+')) {
@@ -215,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn presence_counts_for_modes() {
+    fn consistency_flags_ignore_their_value() {
         let mode = |query: &str| Params::parse(query).read_options().unwrap().consistency;
         assert_eq!(mode(""), Consistency::Default);
         assert_eq!(mode("stale=false"), Consistency::Stale);
@@ -225,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn index_is_an_unsigned_number_of_64_bits() {
+    fn index_is_an_unsigned_64_bit_number() {
         let read = |query: &str| Params::parse(query).read_options();
         assert_eq!(read("index=18446744073709551615").unwrap().index, Index(u64::MAX));
         assert_eq!(read("index=").unwrap().index, Index(0));
@@ -263,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn exclusive_parameters_are_named_in_order() {
+    fn conflicting_parameters_are_reported_in_sorted_order() {
         let params = Params::parse("release=b&cas=0&pretty&acquire=a%20b");
         assert_eq!(params.exclusive(&["cas", "recurse"]), Ok(()));
         let (status, text) = refusal(params.exclusive(&["cas", "acquire", "release"]));
@@ -271,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn token_of_the_query_takes_precedence() {
+    fn token_in_the_query_takes_precedence() {
         let token = |query: &str, header: &str| {
             Params::parse(query).call(lictor_core::api::status::Request::Leader, Some(header)).token
         };
@@ -282,14 +287,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_query_is_read_without_panic(query in ".{0,40}") {
+        fn arbitrary_query_never_causes_a_panic(query in ".{0,40}") {
             let params = Params::parse(&query);
             let _ = params.read_options();
             let _ = params.exclusive(&["a", "b"]);
         }
 
         #[test]
-        fn every_number_of_64_bits_is_read(number: u64) {
+        fn every_64_bit_number_is_parsed(number: u64) {
             let query = format!("n={number}");
             prop_assert_eq!(Params::parse(&query).number("n"), Ok(Some(number)));
         }

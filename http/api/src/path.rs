@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
-/// Characters that are escaped in a path.
+/// The characters that are escaped in a path.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
@@ -49,7 +49,7 @@ pub fn encode(path: &[u8]) -> String {
 }
 
 /// Returns the shortest equivalent path, without double slashes, `.` and `..`. A trailing slash is preserved. Returns
-/// `None` if `path` is clean already.
+/// `None` if `path` is already clean.
 pub fn clean(path: &[u8]) -> Option<Vec<u8>> {
     if is_clean(path) {
         return None;
@@ -64,7 +64,7 @@ pub fn clean(path: &[u8]) -> Option<Vec<u8>> {
     }
     let mut cleaned = vec![b'/'];
     cleaned.extend_from_slice(&segments.join(&b'/'));
-    // Only a slash at the very end survives: `/a/.` becomes `/a`.
+    // Keep a trailing slash only if the input ends with one: `/a/.` becomes `/a`.
     if path.ends_with(b"/") && cleaned.len() > 1 {
         cleaned.push(b'/');
     }
@@ -73,6 +73,10 @@ pub fn clean(path: &[u8]) -> Option<Vec<u8>> {
 
 fn is_clean(path: &[u8]) -> bool {
     let Some(rest) = path.strip_prefix(b"/") else { return false };
+    // Most paths have no segment that is empty or starts with a dot.
+    if !path.iter().zip(rest).any(|(before, byte)| *before == b'/' && matches!(byte, b'/' | b'.')) {
+        return true;
+    }
     let mut segments = rest.split(|b| *b == b'/').peekable();
     while let Some(segment) = segments.next() {
         let last = segments.peek().is_none();
@@ -124,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn escapes_are_undone_once() {
+    fn escapes_are_decoded_once() {
         assert_eq!(decode("/a%2Fb+c").as_deref(), Some(&b"/a/b+c"[..]));
         assert_eq!(decode("/%2525").as_deref(), Some(&b"/%25"[..]));
         assert_eq!(decode("/%e2%82%AC%ff").as_deref(), Some(&b"/\xe2\x82\xac\xff"[..]));
@@ -136,7 +140,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn encoding_is_undone_by_decoding(path in proptest::collection::vec(any::<u8>(), 0..40)) {
+        fn encoded_path_round_trips(path in proptest::collection::vec(any::<u8>(), 0..40)) {
             let encoded = encode(&path);
             prop_assert_eq!(decode(&encoded).unwrap(), Cow::<[u8]>::Owned(path));
         }

@@ -1,4 +1,5 @@
-//! A call to the agent, together with everything that is needed to convert its reply.
+//! The `Question` type. A question is a call to the agent, plus everything that is needed to convert the reply into an
+//! HTTP response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,31 +14,32 @@ use crate::options::Options;
 use crate::respond::respond;
 use crate::response::{HttpResponse, Layout, Refusal, Target};
 
-/// A translated request. Send [`call`](Self::call) to the agent, and give its reply to [`respond`](Self::respond).
+/// A translated request. Send [`call`](Self::call) to the agent, and pass the reply to [`respond`](Self::respond).
 #[derive(Clone, Debug)]
 pub struct Question {
     /// The call to the agent.
     pub call: Call,
     pub(crate) shape: Shape,
     pub(crate) layout: Layout,
-    /// The datacenter that is shown with each record.
+    /// The datacenter that the response includes with each record.
     pub(crate) datacenter: String,
     /// Whether the response has the header `X-Consul-Effective-Consistency`.
     pub(crate) reports_consistency: bool,
     pub(crate) options: Arc<Options>,
 }
 
-/// The headers that say how one client's read was served. Clients that share a body do not share these.
+/// The headers that describe how a read was served. Each client gets its own headers, even if several clients share a
+/// response body.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReadHeaders {
     is_cached: bool,
-    /// The age of a cached copy.
+    /// The age of the cache entry, or `None` if the response did not come from the cache.
     age: Option<Duration>,
     consistency: Option<Consistency>,
 }
 
 impl ReadHeaders {
-    /// Adds the headers to those of a response.
+    /// Adds these headers to `headers`.
     #[inline]
     pub fn add_to(self, headers: &mut HeaderMap) {
         if self.is_cached {
@@ -53,7 +55,7 @@ impl ReadHeaders {
     }
 }
 
-/// Two questions are equal if one response answers both.
+/// Two questions are equal if they can share one response.
 impl PartialEq for Question {
     fn eq(&self, other: &Self) -> bool {
         (self.shape, self.layout) == (other.shape, other.layout)
@@ -63,7 +65,7 @@ impl PartialEq for Question {
 }
 
 impl Question {
-    /// Converts the agent's reply into the complete response.
+    /// Converts the agent's reply into a complete HTTP response.
     #[must_use]
     pub fn respond(&self, mut reply: Reply) -> HttpResponse {
         let headers = self.unwrap_reply(&mut reply);
@@ -72,7 +74,7 @@ impl Question {
         response
     }
 
-    /// Returns the headers of the read if they do not depend on the reply.
+    /// Returns the headers that describe how the read was served, or `None` if the headers depend on the reply.
     #[must_use]
     #[inline]
     pub fn fixed_headers(&self) -> Option<ReadHeaders> {
@@ -92,7 +94,8 @@ impl Question {
         ReadHeaders { is_cached: matches!(self.call.request, Request::Cached(_)), age: None, consistency }
     }
 
-    /// Replaces a cached or refetched response with the response inside it, and returns the headers that say so.
+    /// Removes the `Cached` or `Refetched` wrapper from `reply`, if there is one. Returns the headers that describe how
+    /// the read was served.
     #[inline]
     pub fn unwrap_reply(&self, reply: &mut Reply) -> ReadHeaders {
         let mut headers = self.requested_headers();
@@ -112,7 +115,8 @@ impl Question {
         headers
     }
 
-    /// Converts a reply that [`unwrap_reply`](Self::unwrap_reply) has unwrapped, as far as there is room for its body.
+    /// Converts a reply into an HTTP response. The reply must already have passed through
+    /// [`unwrap_reply`](Self::unwrap_reply). `room` is the memory limit for the body.
     #[must_use]
     pub fn convert(&self, reply: &Reply, room: Room<'_>) -> HttpResponse {
         let options = &*self.options;

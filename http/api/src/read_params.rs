@@ -1,4 +1,5 @@
-//! Parameters that wrap a read in another request: `?filter`, further `?tag`s, `?max_stale` and `?cached`.
+//! Handles `?filter`, `?max_stale`, `?cached` and additional `?tag` parameters. Each of these parameters wraps the read
+//! in an outer request.
 
 use std::time::Duration;
 
@@ -13,12 +14,13 @@ use crate::go_json::go_boolean;
 use crate::params::Params;
 use crate::response::Refusal;
 
-/// Returns whether a request supports `?cached` and `?max_stale`, and reports its consistency in a header.
+/// Returns whether the response to `request` has a header with the consistency mode. Requests with this header also
+/// support `?cached` and `?max_stale`.
 pub(crate) fn reports_consistency(request: &Request, params: &Params<'_>) -> bool {
     matches!(request, Request::Catalog(_) | Request::Health(_) | Request::Prepared(_)) || params.has("max_stale")
 }
 
-/// Wraps a request as its parameters ask. `name` is the name at the end of its path, if its route has one.
+/// Wraps a request according to its parameters. `name` is the name at the end of the path, if the route has one.
 pub(crate) fn wrap(
     mut request: Request,
     params: &Params<'_>,
@@ -51,7 +53,7 @@ pub(crate) fn wrap(
     Ok(request)
 }
 
-/// Returns the conditions that the parameters set for the records of the response.
+/// Parses the criteria for filtering the response's records.
 fn criteria(request: &Request, params: &Params<'_>, name: Option<&[u8]>) -> Criteria {
     let mut criteria = Criteria::default();
     if filter::supports_expressions(request) {
@@ -62,7 +64,7 @@ fn criteria(request: &Request, params: &Params<'_>, name: Option<&[u8]>) -> Crit
         Request::Catalog(catalog::Request::Service { .. }) | Request::Health(health::Request::Service { .. }) => {
             criteria.tags = params.all("tag").skip(1).filter(|tag| !tag.is_empty()).map(text).collect();
         }
-        // There is no service mesh, and there are no network segments.
+        // Lictor has no service mesh and no network segments, so requests for them match nothing.
         Request::Prepared(prepared::Request::Execute { .. }) => {
             criteria.selects_nothing = params.text("connect").and_then(|text| go_boolean(&text)) == Some(true);
         }

@@ -38,7 +38,7 @@ mod tests {
 
     use super::*;
 
-    /// Line in the page after which the generated tables begin.
+    /// The marker line in the reference page. The generated tables begin after this line.
     const MARK: &str = "<!-- From http/api/src/routes.rs, by LICTOR_WRITE=1 cargo test -p lictor-api reference -->\n";
 
     #[test]

@@ -1,4 +1,4 @@
-//! Converts the agent's replies to HTTP responses, in one exhaustive `match`.
+//! Converts the agent's replies to HTTP responses, in a single exhaustive `match`.
 
 use http::StatusCode;
 use lictor_core::api::{ReadMeta, Reply, Response};

@@ -1,4 +1,4 @@
-//! HTTP responses: the one place that maps errors to status codes and sets headers.
+//! Builds HTTP responses and sets their common headers. This is the only module that maps errors to status codes.
 
 use std::borrow::Cow;
 use std::io::Write as _;
@@ -16,17 +16,19 @@ use serde::Serialize;
 use crate::body_writer::{BodyWriter, CHUNK_BYTES, Room};
 use crate::{json_writer, path};
 
-/// HTTP response.
+/// An HTTP response with its body in memory.
 pub type HttpResponse = http::Response<Bytes>;
 
 const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
 
-/// Header that marks a response whose status code reports the health of a service, not a failure of the agent.
+/// The header that shows that the status code reports a service's health. In such a response, an error status does not
+/// mean that the agent has failed.
 pub const HEALTH_REASON: HeaderName = HeaderName::from_static("x-consul-reason");
 
-/// Header that names the parameter which the agent has applied, for parameters that Consul and older agents silently ignore.
+/// The header that confirms that the agent has applied a parameter. Clients need the confirmation for parameters that
+/// Consul and older agents silently ignore.
 pub const APPLIED: HeaderName = HeaderName::from_static("x-lictor-applied");
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -34,14 +36,14 @@ const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const BINARY: HeaderValue = HeaderValue::from_static("application/octet-stream");
 const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");
 
-/// Rejection of an invalid request, which needs no call to the agent.
+/// The rejection of an invalid request. A refusal is produced without calling the agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
     /// The status code.
     pub status: StatusCode,
     /// The body.
     pub text: Cow<'static, str>,
-    /// Value of the `Allow` header, if the method is not allowed.
+    /// The value of the `Allow` header, if the method is not allowed.
     allowed: Option<String>,
 }
 
@@ -56,7 +58,7 @@ impl Refusal {
         Self::new(StatusCode::BAD_REQUEST, text)
     }
 
-    /// Returns the refusal for a core error that is detected without calling the agent.
+    /// Converts an engine error to a refusal. Use this for errors that are detected without calling the agent.
     pub fn of(error: &Error) -> Self {
         Self::new(status_of(error), error.to_string())
     }
@@ -67,7 +69,7 @@ impl Refusal {
         Self { allowed: Some(allowed), ..Self::new(StatusCode::METHOD_NOT_ALLOWED, text) }
     }
 
-    /// Converts the refusal into its response.
+    /// Converts the refusal into an HTTP response.
     pub fn into_response<B: From<Bytes>>(self) -> http::Response<B> {
         let mut response = plain(self.status, self.text);
         if let Some(allowed) = self.allowed.and_then(|allowed| HeaderValue::try_from(allowed).ok()) {
@@ -77,21 +79,21 @@ impl Refusal {
     }
 }
 
-/// Layout of a successful response.
+/// The formatting options for a successful response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Layout {
-    /// `?pretty`: indented JSON.
+    /// Whether JSON is indented (`?pretty`).
     pub(crate) pretty: bool,
 }
 
-/// Context for rendering a successful response: its layout, memory limit, datacenter and clock.
+/// The context for rendering a successful response: its layout, memory limit, datacenter and clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Target<'m> {
     pub(crate) layout: Layout,
     pub(crate) room: Room<'m>,
-    /// Datacenter of the reply; empty if it is unknown.
+    /// The datacenter that the reply came from, or empty if it is unknown.
     pub(crate) datacenter: &'m str,
-    /// The wall clock. With `None`, the time is the Unix epoch.
+    /// The wall clock. If it is `None`, the time is always the Unix epoch.
     pub(crate) clock: Option<fn() -> SystemTime>,
 }
 
@@ -113,7 +115,7 @@ impl From<Layout> for Target<'_> {
     }
 }
 
-/// Returns the status code of an error. Consul answers most errors with 500.
+/// Returns the status code for an error. Consul responds to most errors with 500.
 fn status_of(error: &Error) -> StatusCode {
     match error {
         Error::BadDefinition(_) | Error::BadCheckStatus(_) | Error::NoServiceNamed => StatusCode::BAD_REQUEST,
@@ -153,7 +155,8 @@ fn status_of(error: &Error) -> StatusCode {
     }
 }
 
-/// Returns whether a retry may succeed. The decision rests on the status code, which is all that clients see.
+/// Returns whether a retry may succeed. The decision is based on the status code, because clients see only the status
+/// code.
 pub fn is_transient(error: &Error) -> bool {
     let status = status_of(error);
     status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS
@@ -170,11 +173,11 @@ pub fn failed<B: From<Bytes>>(error: &Error) -> http::Response<B> {
     response
 }
 
-/// Cause of a failure, stored in the response's extensions for the log.
+/// The cause of a failure, stored in the response's extensions for logging.
 #[derive(Clone, Debug)]
 pub struct Reason(pub Error);
 
-/// Returns the response to a failed read. Its read headers report index 0 and no known leader.
+/// Returns the response to a failed read. Its headers report index 0 and no known leader.
 pub(crate) fn failed_read(error: &Error) -> HttpResponse {
     let mut response = failed(error);
     set_meta(&mut response, &ReadMeta::default());
@@ -225,8 +228,8 @@ pub(crate) fn nothing(meta: &ReadMeta) -> HttpResponse {
     response
 }
 
-/// Returns a stored value unchanged. The content type is either plain text or binary, because a browser must not render a stored value as a
-/// page.
+/// Returns a response whose body is a stored value, unchanged. The content type is either plain text or binary, because
+/// a browser must not render a stored value as a page.
 pub(crate) fn raw(meta: &ReadMeta, value: Bytes, room: Room<'_>) -> HttpResponse {
     let kind = if is_text(&value) { TEXT } else { BINARY };
     let mut response = if value.len() <= CHUNK_BYTES {
@@ -249,20 +252,22 @@ pub fn set_meta<B>(response: &mut http::Response<B>, meta: &ReadMeta) {
     set_contact(response, meta);
 }
 
-/// Sets the known-leader and last-contact headers, but no index to block on.
+/// Sets the known-leader and last-contact headers. Does not set the index header for blocking queries.
 pub(crate) fn set_contact<B>(response: &mut http::Response<B>, meta: &ReadMeta) {
     let headers = response.headers_mut();
     headers.insert(KNOWN_LEADER, HeaderValue::from_static(if meta.known_leader { "true" } else { "false" }));
     let contact = u64::try_from(meta.last_contact.as_millis()).unwrap_or(u64::MAX);
-    headers.insert(LAST_CONTACT, HeaderValue::from(contact));
+    // The leader always reports 0, and a constant needs no allocation.
+    headers.insert(LAST_CONTACT, if contact == 0 { HeaderValue::from_static("0") } else { HeaderValue::from(contact) });
 }
 
-/// Read metadata, for the endpoints that return it in the body. The index is 0, because these reads never block.
+/// The JSON form of a read's metadata. Some endpoints return the metadata in the body. The index is 0, because these
+/// reads never block.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct MetaJson {
     pub(crate) index: u64,
-    /// Time since the last contact in nanoseconds.
+    /// The time since the last contact with the leader, in nanoseconds.
     pub(crate) last_contact: u64,
     pub(crate) known_leader: bool,
 }
@@ -274,8 +279,8 @@ impl From<&ReadMeta> for MetaJson {
     }
 }
 
-/// Returns whether the first 512 bytes look like text by the WHATWG "MIME Sniffing" rule: they contain no control characters other than
-/// those that are common in text.
+/// Returns whether the first 512 bytes look like text, according to the WHATWG "MIME Sniffing" rule. The rule allows
+/// only the control characters that are common in text.
 fn is_text(value: &[u8]) -> bool {
     let control = |b: &u8| matches!(b, 0x00..=0x08 | 0x0b | 0x0e..=0x1a | 0x1c..=0x1f);
     !value[..value.len().min(512)].iter().any(control)
@@ -392,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn a_redirect_keeps_the_query_and_has_a_page_for_get_only() {
+    fn redirect_keeps_the_query_and_has_a_body_only_for_get() {
         let get = moved(&Method::GET, b"/v1/kv/a b", "recurse&x=1");
         assert_eq!(get.status(), StatusCode::MOVED_PERMANENTLY);
         assert_eq!(header(&get, "location").as_deref(), Some("/v1/kv/a%20b?recurse&x=1"));

@@ -1,6 +1,7 @@
-//! Restrictions that apply before any token is looked at: `http_config.block_endpoints` and `http_config.allow_write_http_from`.
+//! Restrictions that are enforced before the token is checked: `http_config.block_endpoints` and
+//! `http_config.allow_write_http_from`.
 //!
-//! Paths are compared after they are decoded and normalized, so every spelling of a path gets the same verdict.
+//! Paths are decoded and normalized before they are compared, so all spellings of a path are treated the same.
 
 use std::net::IpAddr;
 
@@ -10,20 +11,21 @@ use ipnet::IpNet;
 use crate::path;
 use crate::response::Refusal;
 
-/// The text of the response to a request for a blocked endpoint, in Consul's words.
+/// The response body for a request to a blocked endpoint, in Consul's wording.
 pub const BLOCKED: &str = "Endpoint is blocked by agent configuration";
 
-const NOT_A_WRITER: &str = "Access is restricted: this address is not listed in http_config.allow_write_http_from";
+const WRITE_NOT_ALLOWED: &str = "Access is restricted: this address is not listed in http_config.allow_write_http_from";
 
-/// The endpoints that `consul exec` needs. `/v1/exec` makes the same calls for its client, so blocking one of them blocks it too.
+/// The endpoints that `consul exec` needs. `/v1/exec` makes the same calls on behalf of its client, so blocking any of
+/// these endpoints also blocks `/v1/exec`.
 const USED_BY_EXEC: [&[u8]; 3] = [b"/v1/session/create", b"/v1/kv/_rexec/", b"/v1/event/fire/_rexec"];
 
 /// The blocked endpoints, and the addresses that may write. The default restricts nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Restrictions {
-    /// Prefixes of decoded paths.
+    /// The blocked path prefixes, percent-decoded.
     blocked: Vec<Vec<u8>>,
-    /// The networks whose clients may write. If there are none, every client may.
+    /// The networks whose clients may write. If the list is empty, every client may write.
     writers: Vec<IpNet>,
 }
 
@@ -31,7 +33,8 @@ impl Restrictions {
     /// Parses the path prefixes to block, and the networks or single addresses that may write.
     ///
     /// # Errors
-    /// Returns a message for the operator if a prefix has a wildcard or could never match, or a network is malformed.
+    /// Returns a message for the operator if a prefix has a wildcard or could never match, or if a network is
+    /// malformed.
     pub fn new(blocked: &[String], writers: &[String]) -> Result<Self, String> {
         let prefix = |text: &String| {
             if text.contains('*') {
@@ -40,7 +43,7 @@ impl Restrictions {
                      such as \"/v1/kv/\", or write %2A for a literal *"
                 ));
             }
-            // A prefix may end within a segment, as `/v1/kv/.` does.
+            // A prefix may end in the middle of a segment, as `/v1/kv/.` does.
             let can_match =
                 |prefix: &Vec<u8>| text.starts_with('/') && path::clean(&[prefix, &b"x"[..]].concat()).is_none();
             path::decode(text).map(Vec::from).filter(can_match).ok_or_else(|| {
@@ -80,8 +83,8 @@ impl Restrictions {
         })
     }
 
-    /// Checks a request for a decoded and normalized path. `client` is `None` on a Unix socket, where file permissions decide
-    /// who may connect.
+    /// Checks whether a request is allowed. `path` must be decoded and normalized. `client` is `None` on a Unix socket,
+    /// where file permissions control access.
     pub(crate) fn check(&self, path: &[u8], is_write: bool, client: Option<IpAddr>) -> Result<(), Refusal> {
         let runs_job = is_write && path.starts_with(b"/v1/exec");
         if self.blocks(path) || runs_job && USED_BY_EXEC.iter().any(|used| self.blocks(used)) {
@@ -89,7 +92,7 @@ impl Restrictions {
         }
         let is_listed = |ip: IpAddr| self.writers.iter().any(|network| network.contains(&ip.to_canonical()));
         if is_write && !self.writers.is_empty() && !client.is_none_or(is_listed) {
-            return Err(Refusal::new(StatusCode::FORBIDDEN, NOT_A_WRITER));
+            return Err(Refusal::new(StatusCode::FORBIDDEN, WRITE_NOT_ALLOWED));
         }
         Ok(())
     }
@@ -126,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn only_listed_addresses_write() {
+    fn only_listed_addresses_may_write() {
         let restrictions = parse(&[], &["10.1.2.3/8", "2001:db8::1"]).unwrap();
         let may_put = |ip: &str| restrictions.check(b"/v1/kv/a", true, ip.parse().ok()).is_ok();
         assert!(["10.9.9.9", "::ffff:10.0.0.1", "2001:db8::1", "a Unix socket"].into_iter().all(may_put));

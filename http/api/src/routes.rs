@@ -28,30 +28,32 @@ const fn row(
     Route { methods, path, name, parse, params, needs, page, summary }
 }
 
-/// All routes by subject, the most frequently used first. Rows with the same path must be adjacent. A request whose method matches none of
-/// them goes to the first row, whose parser either rejects the method or accepts it, as Consul does for many routes.
+/// All routes, grouped by subject. The most frequently used routes come first. Rows with the same path must be
+/// adjacent. If none of the rows for a path lists the request's method, the first of these rows handles the request.
+/// That row's parser may reject the method, or accept it as Consul does for many routes.
 #[rustfmt::skip]
 pub(crate) static SUBJECTS: Table = &[
     ("Keys", &[
         row("GET", "kv/<key>", kv::read, "reads recurse keys separator raw at limit after ttl", "`key:read`", "internals/reads.md",
-            "Returns the key as a one-element list, with its `Value` in base64. With `?recurse`, returns all keys with \
-             this prefix. Returns 404 if no key matches. `?limit` and `?after` select one page of a listing, and `?ttl` \
-             adds the TTL of a single key."),
+            "Returns the key as a one-element list, with its `Value` in base64. With `?recurse`, returns all keys \
+             with the prefix `<key>`. Returns 404 if no key matches. `?limit` and `?after` select one page of a \
+             listing, and `?ttl` adds the key's TTL to the response when you read a single key."),
         row("PUT", "kv/<key>", kv::put, "dc flags cas acquire release ttl", "`key:write`", "guide/locks.md",
             "Stores the body as the key's value. Returns `false` if the condition of `?cas`, `?acquire` or `?release` \
              is not met. With `?ttl`, the key is deleted after that time."),
         row("DELETE", "kv/<key>", kv::delete, "dc recurse cas purge", "`key:write`", "internals/reads.md#writes",
             "Deletes the key. With `?recurse`, deletes all keys with the prefix `<key>`."),
         row("PUT", "txn", txn::apply, "dc stale consistent", "depends on each operation", "internals/reads.md#writes",
-            "Applies up to 128 operations atomically. If one fails, none is applied and the status is 409. Body: \
-             `[{\"KV\": {\"Verb\": \"set\", \"Key\": \"a\", \"Value\": \"dGVzdA==\"}}]`. `Node`, `Service` and `Check` \
-             operations are also supported."),
+            "Applies up to 128 operations atomically. If one operation fails, none is applied and the status is 409. \
+             Body: `[{\"KV\": {\"Verb\": \"set\", \"Key\": \"a\", \"Value\": \
+             \"dGVzdA==\"}}]`. In place of `KV`, an operation can be of the type `Node`, `Service` or `Check`, which \
+             acts on the catalog."),
     ]),
     ("Sessions", &[
         row("PUT", "session/create", session::create, "dc", "`session:write`†", "guide/locks.md",
-            "Creates a session, which can lock keys, and returns its `ID`. Body: `{\"Name\": \"job\", \"TTL\": \
-             \"30s\"}`. All fields are optional. The other fields are `LockDelay`, `Behavior` (`release` or `delete`), \
-             `Node` and `Checks`."),
+            "Creates a session and returns the session's `ID`. A client needs a session to lock keys. Body: \
+             `{\"Name\": \"job\", \"TTL\": \"30s\"}`. The body may also have `LockDelay`, `Behavior` (`release` or \
+             `delete`), `Node` and `Checks`. All fields are optional."),
         row("PUT", "session/renew/<ID>", session::renew, "dc", "`session:write`†", "guide/locks.md#what-a-holder-should-do",
             "Restarts the session's time to live (TTL). Returns 404 if the session has ended."),
         row("PUT", "session/destroy/<ID>", session::destroy, "dc", "`session:write`†", "guide/locks.md#when-a-lock-is-lost",
@@ -68,7 +70,7 @@ pub(crate) static SUBJECTS: Table = &[
         row("GET", "health/service/<name>", health::service, "reads cached passing tag near node-meta filter", "`service:read` and `node:read`†", "guide/services.md",
             "Lists the instances of a service, each with its node and checks. `?passing` omits unhealthy instances."),
         row("GET", "health/checks/<service>", health::checks, "reads near node-meta filter", "`service:read` and `node:read`†", "guide/services.md#checks",
-            "Lists the checks of a service."),
+            "Lists the health checks of a service."),
         row("GET", "health/node/<node>", health::node, "reads filter", "`service:read` and `node:read`†", "guide/services.md#checks",
             "Lists the checks of a node and of its services."),
         row("GET", "health/state/<state>", health::state, "reads near node-meta filter", "`service:read` and `node:read`†", "guide/services.md#checks",
@@ -91,8 +93,9 @@ pub(crate) static SUBJECTS: Table = &[
             "Lists the names of all datacenters: the local datacenter first, then the others by increasing round-trip \
              time."),
         row("PUT", "catalog/register", catalog::register, "dc", "`service:write` and `node:write`†", "guide/services.md",
-            "Registers a node that has no agent, with a service and checks. Body: `{\"Node\": \"db1\", \"Address\": \"10.0.0.9\", \
-             \"Service\": {\"Service\": \"db\", \"Port\": 5432}}`."),
+            "Registers a node directly in the catalog, optionally with a service and checks. Use it for machines that \
+             run no agent. Body: `{\"Node\": \"db1\", \"Address\": \"10.0.0.9\", \"Service\": {\"Service\": \"db\", \
+             \"Port\": 5432}}`."),
         row("PUT", "catalog/deregister", catalog::deregister, "dc", "`node:write`†. To remove only a service or its check, `service:write` is also sufficient.", "guide/services.md",
             "Removes a node with its services and checks. Body: `{\"Node\": \"db1\"}`. If the body has a `ServiceID` \
              or `CheckID`, only that service or check is removed."),
@@ -112,11 +115,12 @@ pub(crate) static SUBJECTS: Table = &[
             "Returns one service with its `ContentHash`. With `?hash`, blocks until the service's hash differs from \
              the given one."),
         row("GET", "agent/health/service/id/<ID>", agent::health::by_id, "format", "`service:read`†", "guide/services.md#checks",
-            "Returns a service with its checks and the node's checks. The HTTP status is 200 for passing, 429 for \
-             warning and 503 for critical. `?format=text` returns only the health status as one word."),
+            "Returns the health of one service on this agent, including the service's checks and the node's checks. \
+             The HTTP status is 200 for passing, 429 for warning and 503 for critical. `?format=text` returns only \
+             the health status as one word."),
         row("GET", "agent/health/service/name/<name>", agent::health::by_name, "format", "`service:read`†", "guide/services.md#checks",
-            "Returns the health of all services with this name on the agent. The least healthy service determines the \
-             HTTP status."),
+            "Returns the health of all of this agent's services that have the given name. The least healthy service \
+             determines the HTTP status."),
         row("GET", "agent/services", service::list, "filter", "`service:read`†", "guide/services.md",
             "Returns the agent's services, keyed by ID."),
         row("PUT", "agent/check/pass/<ID>", check::pass, "note", "`service:write`† for a service check, `node:write`† for a node check", "guide/services.md#checks",
@@ -148,14 +152,14 @@ pub(crate) static SUBJECTS: Table = &[
             "Returns the agent's version as `HumanVersion` and its commit as `SHA`. Fields that were not set at build \
              time are empty strings."),
         row("GET", "agent/members", agent::members, "wan all-tags", "`node:read`†", "internals/gossip.md",
-            "Lists the members of the gossip pool, which are the agents of this datacenter. `Status` is 1 for alive, 3 \
-             for left and 4 for failed."),
+            "Lists the members of the gossip pool. By default, the members are the agents of this datacenter. A \
+             member's `Status` is 1 if it is alive, 3 if it has left, and 4 if it has failed."),
         row("PUT", "agent/join/<address>", agent::join, "wan", "`agent:write`†", "guide/operating.md#starting-a-cluster",
-            "Joins the cluster of the agent at this address."),
+            "Makes this agent join a cluster. `<address>` is the address of any agent in that cluster."),
         row("PUT", "agent/force-leave/<node>", agent::force_leave, "prune", "`operator:write` if `acl.enabled` is set to `true`, otherwise `agent:write`†", "guide/operating.md#stopping-an-agent",
             "Marks a failed agent as having left, which removes its node from the catalog."),
         row("PUT", "agent/leave", agent::leave, "", "`agent:write`†", "guide/operating.md#stopping-an-agent",
-            "Leaves the cluster and stops the agent."),
+            "Makes this agent leave the cluster gracefully and stop."),
         row("PUT", "agent/reload", server_tasks::reload, "", "`agent:write`†", "guide/operating.md#configuration",
             "Reloads the agent's configuration files. The `RestartRequired` field of the response lists any changed \
              settings that take effect only after a restart."),
@@ -167,49 +171,56 @@ pub(crate) static SUBJECTS: Table = &[
     ]),
     ("Change streams", &[
         row("GET, POST", "changes", changes::open, "dc stale consistent key prefix service cursor index heartbeat format", "`key:read`, `service:read` and `node:read`†", "internals/changes.md",
-            "Streams the state of the selected keys, prefixes and services, and then their changes. `POST` takes further \
-             selectors in the body: `{\"Keys\": [\"a\"], \"Prefixes\": [\"app/\"], \"Services\": [\"web\"]}`."),
+            "Sends the current state of the selected keys, prefixes and services, and then streams their changes. \
+             With `POST`, the body can select more of them, in addition to the parameters: `{\"Keys\": [\"a\"], \
+             \"Prefixes\": [\"app/\"], \"Services\": [\"web\"]}`."),
     ]),
     ("Key history", &[
         row("GET", "history/prefixes", history::prefixes, "dc stale consistent", "`key:read` or `operator:read`", "guide/history.md",
-            "Lists the prefixes with history, with their bounds and their current size."),
+            "Lists the prefixes for which history is enabled, with their retention limits and their current size."),
         row("PUT", "history/prefix/<prefix>", history::enable, "dc", "`operator:write` and `key:write`", "guide/history.md",
-            "Enables history for a prefix, or replaces its bounds. The body is optional, and its defaults are \
-             `{\"MaxVersions\": 20, \"MaxAge\": \"720h\", \"MaxBytes\": 67108864}`."),
+            "Enables history for a prefix, or replaces its retention limits. The optional body sets the limits. The \
+             defaults are `{\"MaxVersions\": 20, \"MaxAge\": \"720h\", \"MaxBytes\": 67108864}`."),
         row("DELETE", "history/prefix/<prefix>", history::disable, "dc", "`operator:write` and `key:write`", "guide/history.md",
-            "Disables history for a prefix and discards its versions. Returns `false` if the prefix had no history."),
+            "Disables history for a prefix and discards the earlier versions of its keys. Returns `false` if the \
+             prefix had no history."),
         row("GET", "history/kv/<key>", history::versions, "dc stale consistent recurse limit cursor", "`key:read`. Seeing the writer's `AccessorID` also needs `acl:read`.", "guide/history.md",
-            "Lists the versions of a key, newest first. With `?recurse`, lists the versions of all changed keys with \
-             the prefix `<key>`."),
+            "Lists the versions of a key, newest first. A version's `AccessorID` identifies the token that wrote it. \
+             With `?recurse`, lists the versions of all changed keys with the prefix `<key>`."),
         row("DELETE", "history/kv/<key>", history::purge, "dc recurse cas delete", "`key:write`", "guide/history.md",
-            "Discards the earlier versions of a key or prefix. With `?delete`, the same write also deletes the keys."),
+            "Discards the earlier versions of a key or prefix. With `?delete`, also deletes the keys themselves, in \
+             the same atomic write."),
         row("GET", "history/diff/<key>", history::diff, "dc stale consistent recurse from to limit cursor", "`key:read`", "guide/history.md",
             "Lists the keys whose existence, value or flags differ between the indexes `?from` and `?to`."),
         row("PUT", "history/rollback/<key>", history::rollback, "dc recurse to cas", "`key:write` for each key that changes", "guide/history.md",
-            "Returns a key or prefix to its state at the index `?to`, in one atomic write. If a key has changed after \
-             the index `?cas`, nothing is written and `Applied` is `false`."),
+            "Rolls back a key or prefix to its state at the index `?to`, in one atomic write. If any selected key has \
+             changed after the index given in `?cas`, nothing is written, and the response's `Applied` field is \
+             `false`."),
     ]),
     ("Events", &[
         row("PUT", "event/fire/<name>", event::fire, "dc node service tag", "`event:write`", "guide/exec.md#user-events",
             "Sends an event to all agents, or to the agents that match the parameters. The body is the event's \
              payload."),
         row("GET", "event/list", event::latest, "name node service tag index wait", "`event:read`†", "guide/exec.md#user-events",
-            "Lists the most recent events that the agent has received, up to 256."),
+            "Lists the last 256 events that the agent has received, or all of them if there are fewer."),
     ]),
     ("Remote execution", &[
         row("GET", "exec", server_tasks::list_jobs, "", "`exec:read`", "guide/exec.md#get-v1exec",
             "Lists up to 64 jobs that have finished on this agent. A job is one run of a command on a set of nodes."),
         row("PUT", "exec", server_tasks::start_job, "dc stale", "`exec:write`, `key:write` for the prefix `_rexec`, and `event:write` for the event `_rexec`", "guide/exec.md#put-v1exec",
-            "Runs a command on many nodes as a job. The nodes' agents must set `\"disable_remote_exec\": false`. Body: \
-             `{\"Command\": \"uptime\", \"Node\": \"^web\"}`. Streams one JSON object for each progress event and each \
-             line of output."),
+            "Starts a job that runs a command on many nodes. Each of these nodes must have \
+             `\"disable_remote_exec\": false` in its configuration. Body: \
+             `{\"Command\": \"uptime\", \"Node\": \"^web\"}`, where `Node` is a regular expression for the node \
+             names. The response is a stream with one JSON object for each progress event and each line of output."),
         row("DELETE", "exec/output/<session>", exec::output::close, "prefix", "`key:write`", "internals/exec.md#the-direct-stream",
-            "Closes a job's output stream, over which the nodes send the command's output to this agent. The three \
-             `exec/output` endpoints are meant for programs such as `lictor exec`."),
+            "Closes a job's output stream, over which the nodes send the command's output to this agent. `<session>` \
+             is the ID of the job's session. The three `exec/output` endpoints are only for programs that coordinate \
+             a job themselves, as `lictor exec` does."),
         row("POST", "exec/output/<session>", exec::output::collect, "prefix wait", "`key:write`", "internals/exec.md#the-direct-stream",
             "Acknowledges the output received so far and waits for more. Body: `{\"Nodes\": [{\"Node\": \"web1\", \
              \"Taken\": 20, \"Have\": 25}]}`. Each node sends its output in numbered chunks. In this example, the \
-             client has processed the chunks before number 20 and has received the chunks before number 25."),
+             caller has received all chunks of `web1` before number 25 (`Have`), and has finished processing those \
+             before number 20 (`Taken`)."),
         row("PUT", "exec/output/<session>", exec::output::open, "prefix", "`key:write`", "internals/exec.md#the-direct-stream",
             "Opens a stream for a job's output. Returns the address to which the job's nodes must send their output."),
     ]),
@@ -222,8 +233,9 @@ pub(crate) static SUBJECTS: Table = &[
         row("GET", "query/<name>/execute", query::execute, "dc stale consistent cached limit near", "`service:read` and `node:read`†", "guide/services.md#prepared-queries",
             "Executes the query with this name or ID and returns the matching service instances."),
         row("GET", "query/<name>/explain", query::explain, "dc stale consistent", "`query:read`", "guide/services.md#prepared-queries",
-            "Returns the definition of the prepared query that matches this name. If the query is a template, its \
-             variables are filled in."),
+            "Returns the definition of the prepared query that matches this name. The query may be a template, which \
+             matches all names with a given prefix. The response then shows the template with its variables filled in \
+             for this name."),
         row("GET", "query/<ID>", query::read, "reads", "`query:read`", "guide/services.md#prepared-queries",
             "Returns the query as a one-element list, or 404 if it does not exist."),
         row("PUT", "query/<ID>", query::update, "dc", "`query:write`", "guide/services.md#prepared-queries",
@@ -255,27 +267,27 @@ pub(crate) static SUBJECTS: Table = &[
         row("POST, PUT", "operator/raft/transfer-leader", operator::transfer_leader, "dc id", "`operator:write`", "internals/raft.md#leadership-transfer",
             "Transfers leadership to another server. `?id` selects the new leader."),
         row("GET", "operator/autopilot/configuration", operator::autopilot, "dc stale consistent", "`operator:read`", "internals/raft.md#autopilot",
-            "Returns the configuration of autopilot, which promotes healthy servers to voters and removes dead \
-             servers."),
+            "Returns the autopilot configuration. Autopilot runs on the leader, where it promotes healthy servers to \
+             voters and removes dead servers."),
         row("PUT", "operator/autopilot/configuration", operator::set_autopilot, "dc cas", "`operator:write`", "internals/raft.md#autopilot",
             "Replaces the autopilot configuration. Body: `{\"CleanupDeadServers\": true}`. Omitted fields are reset to \
              their defaults."),
         row("GET", "operator/usage", operator::usage, "dc stale consistent", "`operator:read`", "guide/operating.md",
             "Returns the number of nodes, services and service instances."),
         row("GET", "operator/autopilot/state", operator::state, "dc", "`operator:read`", "guide/operating.md",
-            "Returns the health of the servers, keyed by ID. The status is 200 even if a server is unhealthy."),
+            "Returns the health of the servers, keyed by ID. The HTTP status is 200 even if a server is unhealthy."),
         row("GET", "operator/autopilot/health", operator::health, "dc", "`operator:read`", "internals/raft.md#autopilot",
-            "Reports which servers are healthy and how many server failures the cluster can tolerate. The status is \
-             429 if any server is unhealthy."),
+            "Reports which servers are healthy and how many server failures the cluster can tolerate. The HTTP status \
+             is 429 if any server is unhealthy."),
         row("GET", "operator/keyring", keyring::parse, "", "`keyring:read`", "guide/security.md#replacing-a-key",
             "Lists the gossip encryption keys, each with the number of nodes that have it."),
         row("POST", "operator/keyring", keyring::parse, "", "`keyring:write`", "guide/security.md#replacing-a-key",
             "Installs a gossip encryption key on all nodes. Body: `{\"Key\": \"3lg9DxVfKNzI8O+IQ5Ek+Q==\"}`."),
         row("PUT", "operator/keyring", keyring::parse, "", "`keyring:write`", "guide/security.md#replacing-a-key",
             "Makes an installed key the primary key, which all nodes then use to encrypt messages. The body is the \
-             same as for `POST`."),
+             same as for `POST /v1/operator/keyring`."),
         row("DELETE", "operator/keyring", keyring::parse, "", "`keyring:write`", "guide/security.md#replacing-a-key",
-            "Removes a key from all nodes. The body is the same as for `POST`."),
+            "Removes a gossip encryption key from all nodes. The body is the same as for `POST /v1/operator/keyring`."),
         row("GET", "snapshot", server_tasks::save_snapshot, "dc stale consistent", "`acl:write`", "guide/operating.md#backup-and-restore",
             "Returns a snapshot of the servers' state as an archive."),
         row("PUT", "snapshot", server_tasks::restore_snapshot, "dc generation", "`acl:write`", "guide/operating.md#backup-and-restore",
@@ -289,15 +301,17 @@ pub(crate) static SUBJECTS: Table = &[
              fields are `Roles`, `ServiceIdentities`, `NodeIdentities`, `Local`, `ExpirationTTL`, `ExpirationTime`, \
              `AccessorID` and `SecretID`."),
         row("GET", "acl/token/self", records::own_token, "dc stale consistent index wait", "", "guide/acl.md#tokens",
-            "Returns the token that was sent with the request."),
+            "Returns the details of the token that was sent with the request."),
         row("GET", "acl/token/<accessor>", records::read_token, "dc stale consistent index wait", "`acl:read`", "guide/acl.md#tokens",
-            "Returns a token, or 403 if it does not exist. `<accessor>` is the token's public `AccessorID`. The \
-             response includes the token's secret only if the caller has the `acl:write` permission."),
+            "Returns a token, or 403 if it does not exist. `<accessor>` is the token's `AccessorID`, a public ID that \
+             is separate from its secret. The response includes the token's secret only if the caller has the \
+             `acl:write` permission."),
         row("PUT", "acl/token/<accessor>/clone", records::clone_token, "dc", "`acl:write`", "guide/acl.md#tokens",
             "Creates a token with the same permissions as the given token. The body may contain a `Description`."),
         row("PUT", "acl/token/<accessor>", records::update_token, "dc", "`acl:write`", "guide/acl.md#tokens",
-            "Replaces a token's description, policies, roles, identities and inline rules. Inline rules are stored in \
-             the token itself instead of in a policy."),
+            "Replaces a token's description, policies, roles, identities and inline rules. An identity grants the \
+             predefined rules for one service or node. Inline rules are stored in the token itself instead of in a \
+             policy."),
         row("DELETE", "acl/token/<accessor>", records::delete_token, "dc", "`acl:write`", "guide/acl.md#tokens",
             "Deletes a token."),
         row("GET", "acl/tokens", records::tokens, "dc stale consistent index wait policy role authmethod", "`acl:read`", "guide/acl.md#tokens",
@@ -346,7 +360,7 @@ pub(crate) static SUBJECTS: Table = &[
         row("PUT", "acl/auth-method/<name>", login::set_method, "dc", "`acl:write`", "guide/login.md",
             "Creates or replaces the auth method with this name."),
         row("DELETE", "acl/auth-method/<name>", login::delete_method, "dc", "`acl:write`", "guide/login.md",
-            "Deletes an auth method, its binding rules and its tokens."),
+            "Deletes an auth method, its binding rules, and the tokens that were created by logging in with it."),
         row("GET", "acl/binding-rules", login::rules, "dc stale consistent index wait authmethod", "`acl:read`", "guide/login.md",
             "Lists the binding rules."),
         row("PUT", "acl/binding-rule", login::set_rule, "dc", "`acl:write`", "guide/login.md",
@@ -361,12 +375,13 @@ pub(crate) static SUBJECTS: Table = &[
         row("POST", "acl/login", login::login, "dc", "", "guide/login.md",
             "Exchanges a JWT for a new token. The body has `AuthMethod` and `BearerToken`, and optionally `Meta`."),
         row("POST", "acl/logout", login::logout, "dc", "", "guide/login.md",
-            "Deletes the token that was sent with the request, if a login created it."),
+            "Deletes the token that was sent with the request. The token must have been created by \
+             `POST /v1/acl/login`."),
     ]),
     ("Legacy tokens (Consul 0.7)", &[
         row("PUT", "acl/create", acl::create, "", "`acl:write`", "guide/acl.md#tokens-of-consul-07",
-            "Creates a token, and returns its `ID`, which is the secret. Body: `{\"Name\": \"app\", \"Type\": \"client\", \
-             \"Rules\": \"key \\\"app/\\\" { policy = \\\"write\\\" }\"}`."),
+            "Creates a token, and returns its `ID`. In the legacy API, a token's `ID` is its secret. Body: \
+             `{\"Name\": \"app\", \"Type\": \"client\", \"Rules\": \"key \\\"app/\\\" { policy = \\\"write\\\" }\"}`."),
         row("PUT", "acl/update", acl::update, "", "`acl:write`", "guide/acl.md#tokens-of-consul-07",
             "Replaces the name, type and rules of the token whose `ID` is in the body."),
         row("PUT", "acl/destroy/<ID>", acl::destroy, "", "`acl:write`", "guide/acl.md#tokens-of-consul-07",
@@ -378,7 +393,8 @@ pub(crate) static SUBJECTS: Table = &[
         row("GET", "acl/list", acl::list, "stale consistent index wait", "`acl:write`", "guide/acl.md",
             "Lists all tokens with their rules."),
         row("GET", "acl/replication", acl::replication, "dc", "", "guide/datacenters.md#tokens",
-            "Returns the status of token replication from the primary datacenter."),
+            "Returns the status of token replication, which copies tokens from the primary datacenter (the one that \
+             stores them) to this datacenter."),
     ]),
     ("Unsupported features", &[
         row("GET", "health/connect/<name>", mesh::mesh_health, "reads", "", "guide/consul.md#missing",
@@ -392,7 +408,7 @@ pub(crate) static SUBJECTS: Table = &[
         row("PUT", "config", mesh::mesh, "", "", "guide/consul.md#missing",
             "Always fails, because Lictor has no service mesh."),
         row("GET, PUT, DELETE", "config/<kind>", mesh::mesh_configuration, "reads", "", "guide/consul.md#missing",
-            "Lictor has no configuration entries, so reads return no entries and writes fail."),
+            "Reads return nothing and writes fail, because Lictor does not implement Consul's configuration entries."),
         row("GET, PUT, POST, DELETE", "connect/<any>", mesh::mesh, "", "", "guide/consul.md#missing",
             "Always fails, because Lictor has no service mesh."),
         row("GET, PUT, POST, DELETE", "agent/connect/<any>", mesh::mesh, "", "", "guide/consul.md#missing",
@@ -406,11 +422,11 @@ pub(crate) static SUBJECTS: Table = &[
     ]),
 ];
 
-/// Result of a route lookup.
+/// The result of a route lookup.
 pub(crate) enum Found<'p> {
     /// The matching route, and the name at the end of the path.
     Route(&'static Route, &'p [u8]),
-    /// A redirect to this path below `/v1/`. The request lacked the trailing slash that precedes the name.
+    /// A redirect to this path, relative to `/v1/`. The request lacked the trailing slash that precedes the name.
     Moved(&'static str),
     Nothing,
 }
@@ -422,7 +438,7 @@ pub(crate) fn find<'p>(method: &Method, path: &'p [u8]) -> Found<'p> {
         for (at, first) in routes.iter().enumerate() {
             if let Some(name) = first.name_in(path) {
                 let mut of_path = routes[at..].iter().take_while(|route| route.path == first.path);
-                let fits = |route: &&Route| route.has(method) && name.ends_with(route.behind_name().as_bytes());
+                let fits = |route: &&Route| route.has(method) && name.ends_with(route.name_suffix().as_bytes());
                 return Found::Route(of_path.find(fits).unwrap_or(first), name);
             }
             if first.path.strip_suffix('/').is_some_and(|bare| bare.as_bytes() == path) {
@@ -461,7 +477,8 @@ pub(crate) mod tests {
     use crate::form::{ApiCall, Parsed, Unparsed};
     use crate::params::Params;
 
-    /// Parses a request such as `PUT kv/a?cas=1`. Returns the status and text of a refusal.
+    /// Parses a request such as `PUT kv/a?cas=1`. If the request is rejected, the error holds the status and the
+    /// message.
     pub(crate) fn parsed(request: &str, body: &str) -> Result<ApiCall, (u16, String)> {
         let (method, target) = request.split_once(' ').unwrap();
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
@@ -485,7 +502,7 @@ pub(crate) mod tests {
         }) {
             Ok(Parsed::Call(call)) => Ok(call),
             Err(Unparsed::Refused(refusal)) => Err((refusal.status.as_u16(), refusal.text.into_owned())),
-            _ => panic!("{request} is no call"),
+            _ => panic!("{request} was not parsed as a call"),
         }
     }
 
@@ -499,7 +516,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn names_may_be_empty_and_have_slashes() {
+    fn names_may_be_empty_and_contain_slashes() {
         for (path, expected) in [
             ("/v1/kv/", "kv/<key>|"),
             ("/v1/kv/a/b/", "kv/<key>|a/b/"),
@@ -564,7 +581,7 @@ pub(crate) mod tests {
     fn every_row_is_found() {
         for route in SUBJECTS.iter().flat_map(|(_, routes)| *routes) {
             for method in route.methods.split(", ") {
-                let name = if route.name.is_empty() { String::new() } else { format!("x{}", route.behind_name()) };
+                let name = if route.name.is_empty() { String::new() } else { format!("x{}", route.name_suffix()) };
                 let own = format!("{}{}|{name}", route.path, route.name);
                 assert_eq!(found(method, &format!("/v1/{}{name}", route.path)), own, "{method}");
             }

@@ -1,4 +1,5 @@
-//! The steps from an HTTP request to a [`Question`].
+//! Translates an HTTP request into a [`Question`], which is a call for the agent plus the format of the response. The
+//! HTTP server and the simulator both use this module.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -22,21 +23,21 @@ use crate::response::{self, HttpResponse, Refusal};
 use crate::routes::{self, Found};
 use crate::{path, read_params};
 
-/// Header that carries a token.
-const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
+/// The header that carries an ACL token.
+static TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
-/// Scheme of the `Authorization` header that carries a token.
+/// The scheme prefix of an `Authorization` header that carries an ACL token.
 const BEARER: &[u8] = b"Bearer ";
 
-/// Reasons for which a browser's request is refused.
-const FOREIGN_PAGE: &str =
+/// The error message for a cross-origin request from a browser.
+const CROSS_ORIGIN: &str =
     "Cross-origin requests are not allowed unless the origin's host is listed in http_allowed_hosts";
-const FOREIGN_NAME: &str =
+const HOST_NOT_ALLOWED: &str =
     "Browsers must reach this agent by its IP address, or by a host name that is listed in http_allowed_hosts";
 const REMOTE_SCRIPT: &str = "Script checks can only be registered from the agent's own machine: set \
     enable_script_checks to allow remote registration";
-const ONLY_READS: &str =
-    "A browser request that does not identify its origin may only read: use a non-browser HTTP client to write";
+const READ_ONLY: &str =
+    "write requests from a browser must identify their origin: use a non-browser HTTP client to write";
 
 /// The client at the other end of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -46,13 +47,13 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// Returns a client with this address, if it has one. `is_local` says whether it runs on the agent's machine.
+    /// Creates a peer with an optional IP address. `is_local` is true if the client runs on the agent's machine.
     #[must_use]
     pub const fn new(ip: Option<IpAddr>, is_local: bool) -> Self {
         Self { ip, is_local }
     }
 
-    /// Returns a client on the agent's machine that has no address.
+    /// Creates a peer that runs on the agent's machine and has no IP address.
     #[must_use]
     pub const fn local() -> Self {
         Self::new(None, true)
@@ -68,7 +69,7 @@ pub struct Head {
     pub uri: Uri,
     /// The headers.
     pub headers: HeaderMap,
-    /// The token in the headers. A token in the query takes precedence.
+    /// The ACL token from the headers. A token in the query string takes precedence.
     pub token: Option<String>,
     sender: Sender,
     peer: Peer,
@@ -83,40 +84,41 @@ impl Head {
     }
 }
 
-/// A request whose route is known.
+/// A request that has been matched to a route.
 #[derive(Debug)]
 pub struct Routed<'r> {
     head: &'r Head,
-    /// The route.
+    /// The matched route.
     pub route: &'static Route,
-    /// The name at the end of the path.
+    /// The variable part at the end of the path, such as a key or a service name.
     name: &'r [u8],
-    /// The parameters.
+    /// The query parameters.
     pub params: Params<'r>,
 }
 
 /// The result of [`Api::translate`].
 #[derive(Debug)]
 pub enum Translation {
-    /// The request is answered without the agent: it is invalid, or redirected.
+    /// The request is invalid or redirected, so it is answered without calling the agent.
     Respond(HttpResponse),
-    /// The agent must be asked.
+    /// The request requires a call to the agent.
     Ask(Question),
-    /// The request is a [`ServerTask`](crate::ServerTask), which needs a real server. The response says so, with status 501.
+    /// The request is a [`ServerTask`](crate::ServerTask), which needs a real HTTP server. The enclosed response has
+    /// status 501 and explains the problem.
     Unsupported(HttpResponse),
 }
 
-/// The translator of one agent's requests.
+/// Translates the HTTP requests for one agent into calls.
 ///
-/// [`translate`](Self::translate) does everything for a request whose body is in memory. A server that reads bodies on demand
-/// calls the steps one by one: `head`, `path`, `route`, `parse` and `question`.
+/// [`translate`](Self::translate) performs all steps for a request whose body is in memory. A server that reads bodies
+/// on demand calls the steps in order: `head`, `path`, `route`, `parse` and `question`.
 #[derive(Clone, Debug)]
 pub struct Api {
     options: Arc<Options>,
 }
 
 impl Api {
-    /// Returns a translator with these settings.
+    /// Creates a translator with the given options.
     #[must_use]
     pub fn new(options: Options) -> Self {
         Self { options: Arc::new(options) }
@@ -165,14 +167,15 @@ impl Api {
     /// Returns the decoded path of a request.
     ///
     /// # Errors
-    /// Returns the response if the request comes from another site's page, its path is malformed or not clean, or the
-    /// agent's [`Restrictions`](crate::restrictions::Restrictions) forbid it.
+    ///
+    /// Fails if the request is cross-origin, if the path is malformed or not canonical, or if the agent's
+    /// [`Restrictions`](crate::restrictions::Restrictions) forbid the request. The error is the response to send.
     pub fn path<'h>(&self, head: &'h Head) -> Result<Cow<'h, [u8]>, Box<HttpResponse>> {
         let refuse = |refusal: Refusal| Err(Box::new(refusal.into_response()));
         match head.sender {
-            Sender::Page => return refuse(forbidden(FOREIGN_PAGE)),
-            Sender::ForeignName => return refuse(forbidden(FOREIGN_NAME)),
-            Sender::Browser | Sender::Link if head.method != Method::GET => return refuse(forbidden(FOREIGN_PAGE)),
+            Sender::Page => return refuse(forbidden(CROSS_ORIGIN)),
+            Sender::ForeignName => return refuse(forbidden(HOST_NOT_ALLOWED)),
+            Sender::Browser | Sender::Link if head.method != Method::GET => return refuse(forbidden(CROSS_ORIGIN)),
             Sender::User | Sender::Browser | Sender::Link => {}
         }
         let path = head.uri.path();
@@ -192,11 +195,13 @@ impl Api {
     /// Finds the route for a decoded path.
     ///
     /// # Errors
-    /// Returns the response if there is no route, the request names a namespace, or it follows a link from another site.
+    ///
+    /// Fails if no route matches, if the request names a namespace, or if the request comes from a link on another
+    /// site. The error is the response to send.
     #[inline]
     pub fn route<'r>(&self, head: &'r Head, path: &'r [u8]) -> Result<Routed<'r>, Box<HttpResponse>> {
         let response = match routes::find(&head.method, path) {
-            _ if head.sender == Sender::Link => forbidden(FOREIGN_PAGE).into_response(),
+            _ if head.sender == Sender::Link => forbidden(CROSS_ORIGIN).into_response(),
             Found::Route(route, name) => {
                 let params = Params::parse(head.query());
                 match mesh::check_scope(&params, &head.headers) {
@@ -215,11 +220,12 @@ impl Api {
         Err(Box::new(response))
     }
 
-    /// Parses a request. Pass no `body` at first, so that an invalid request is refused before its body is read.
-    /// `remark` receives remarks on registrations, for the log.
+    /// Parses a request. Call this without a `body` first, so that an invalid request is rejected before its body is
+    /// read. `remark` receives warnings about registrations, which the caller should log.
     ///
     /// # Errors
-    /// Fails if the request is invalid, or its body is needed.
+    ///
+    /// Fails if the request is invalid, or if the parser needs the body and `body` is `None`.
     #[inline]
     pub fn parse(
         &self,
@@ -243,8 +249,8 @@ impl Api {
         })
     }
 
-    /// Completes a parsed call with its token, its filter and the other parameters that all endpoints share.
-    /// The caller must [`validate`](Question::validate) a question that has an expression.
+    /// Completes a parsed call with the token, the filter and the other parameters that all endpoints share. If the
+    /// resulting question has a filter expression, the caller must call [`validate`](Question::validate).
     ///
     /// # Errors
     /// Fails if this client may not make the call, or a parameter is invalid.
@@ -255,19 +261,20 @@ impl Api {
         if let Some(address) = head.peer.ip {
             request.name_client(address);
         }
-        if head.sender == Sender::Browser && cross_origin::changes_something(&request) {
-            return Err(forbidden(ONLY_READS));
+        if head.sender == Sender::Browser && cross_origin::changes_state(&request) {
+            return Err(forbidden(READ_ONLY));
         }
         if !self.options.remote_scripts && !head.peer.is_local && runs_programs(&request) {
             return Err(forbidden(REMOTE_SCRIPT));
         }
         let mut token = params.token(head.token.as_deref()).map(Cow::into_owned);
         if matches!(request, api::Request::Agent(_)) {
-            // Without a token, the engine would treat the caller as the agent's owner.
+            // The engine would treat a call without a token as coming from the agent's driver.
             token.get_or_insert_default();
         }
         let reports_consistency = read_params::reports_consistency(&request, params);
-        // Keys show no datacenter and have no filter. They are the most frequent requests, so they skip both.
+        // KV responses contain no datacenter and support no filter. KV requests are the most frequent, so they skip
+        // both steps.
         let mut shown = String::new();
         if reports_consistency || !matches!(request, api::Request::Kv(_)) {
             if let api::Request::Changes(stream) = &request {
@@ -287,10 +294,11 @@ impl Api {
     }
 }
 
-/// Returns the token of Consul's own header, or of `Authorization`, which newer clients use. A value that cannot be a
-/// token counts as an unknown one: without a token, the request might be allowed more.
+/// Returns the token from the `X-Consul-Token` header. Falls back to the `Authorization` header, which newer clients
+/// use. A malformed value is treated as an unknown token. Ignoring the value would be unsafe, because a request without
+/// a token might have more permissions.
 fn token(headers: &HeaderMap) -> Option<String> {
-    let own = headers.get(&TOKEN).filter(|value| !value.is_empty());
+    let own = crate::headers::find(headers, &TOKEN).filter(|value| !value.is_empty());
     let bearer = || {
         let value = headers.get(AUTHORIZATION)?.as_bytes();
         let (scheme, token) = value.split_at_checked(BEARER.len())?;
@@ -303,15 +311,16 @@ fn token(headers: &HeaderMap) -> Option<String> {
     Some(String::from_utf8_lossy(token).into_owned())
 }
 
-/// Returns whether a request may change something. As in Consul 0.7, some endpoints that write accept any method, so a `GET` counts
-/// as a read only if its route lists that method.
+/// Returns whether a request may modify state. As in Consul 0.7, some write endpoints accept any method, so a `GET`
+/// counts as a read only if its route lists `GET`.
 pub(crate) fn is_write(method: &Method, path: &[u8]) -> bool {
     // A change stream uses `POST` only to carry its selectors.
     !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) && path != b"/v1/changes"
         || matches!(routes::find(method, path), Found::Route(route, _) if !route.has(&Method::GET))
 }
 
-/// Returns whether a registration has a check that runs a program on the agent's machine, or in a container there.
+/// Returns whether the request registers a check that runs a program on the agent's machine, either directly or in a
+/// container.
 fn runs_programs(request: &api::Request) -> bool {
     let runs = |check: &CheckDefinition| !check.script.is_empty() || !check.args.is_empty();
     match request {

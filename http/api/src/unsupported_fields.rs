@@ -1,18 +1,18 @@
-//! Fields of Consul's objects that Lictor does not store.
+//! Rejects fields of Consul's objects that Lictor does not store.
 //!
-//! A request that sets one of these fields is rejected, because dropping the field would change the object's meaning. Clients send many of
-//! them with a zero value. Zero values are ignored, as are fields that Consul does not know either.
+//! Silently dropping one of these fields would change the object's meaning. However, a field is ignored if it has its
+//! zero value, because clients send many such fields. Fields that Consul does not know are also ignored.
 
 use lictor_core::registrations::validation::{is_mesh_kind, is_set};
 use serde_json::Value;
 
 use crate::fields::Fields;
 
-/// Fields of a service that belong to the service mesh.
-const OF_SERVICE: [&str; 4] = ["Connect", "Ports", "Proxy", "SocketPath"];
+/// The service fields that configure Consul's service mesh.
+const SERVICE_FIELDS: [&str; 4] = ["Connect", "Ports", "Proxy", "SocketPath"];
 
-/// Fields of a check's definition in the catalog.
-const OF_DEFINITION: [&str; 9] = [
+/// The unsupported fields of a check definition in the catalog.
+const DEFINITION_FIELDS: [&str; 9] = [
     "AliasNode",
     "AliasService",
     "DisableRedirects",
@@ -24,7 +24,7 @@ const OF_DEFINITION: [&str; 9] = [
     "UDP",
 ];
 
-/// Rejects an object that names another namespace, partition or peer cluster.
+/// Rejects an object that names a non-default namespace, partition or peer cluster.
 pub(crate) fn refuse_scope(fields: &Fields<'_>) {
     let is_other = |value: &Value| is_set(value) && *value != "default";
     for name in ["Namespace", "Partition", "PeerName"] {
@@ -40,12 +40,12 @@ pub(crate) fn refuse_service(fields: &Fields<'_>) {
     if fields.value("Kind").is_some_and(is_mesh_kind) {
         refuse(fields, "Kind");
     }
-    refuse_any(fields, &OF_SERVICE);
+    refuse_any(fields, &SERVICE_FIELDS);
 }
 
-/// Rejects the definition of a catalog check that sets an unsupported field.
+/// Rejects a check definition in the catalog if it sets an unsupported field.
 pub(crate) fn refuse_definition(fields: &Fields<'_>) {
-    refuse_any(fields, &OF_DEFINITION);
+    refuse_any(fields, &DEFINITION_FIELDS);
 }
 
 fn refuse_any(fields: &Fields<'_>, names: &[&str]) {

@@ -1,4 +1,5 @@
-//! The client's settings, and untyped requests and responses.
+//! The `Client` type and its settings. This module also has the untyped requests and responses, on which the typed
+//! endpoints are built.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,15 +19,15 @@ use crate::error::{Error, Result};
 use crate::race::race;
 use crate::transport::{Body, Transport};
 
-/// The default timeout of a request. It covers the time for which an agent waits for a leader.
+/// The default request timeout. It is longer than the time that an agent waits for a leader.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The default limit for a response that is read into memory.
+/// The default size limit for a response that is read into memory.
 const MAX_RESPONSE_BYTES: usize = 1 << 30;
 
 /// The characters that are escaped in a query parameter.
 const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
-/// A client of one agent. Clones are cheap and share the transport.
+/// A client for one agent. Clones are cheap and share the transport.
 #[derive(Clone)]
 pub struct Client {
     transport: Arc<dyn Transport>,
@@ -45,9 +46,10 @@ struct Settings {
 }
 
 impl Client {
-    /// Creates a client of the agent at `host:port`, `http://host:port` or `unix:///path`.
+    /// Creates a client for the agent at `host:port`, `http://host:port` or `unix:///path`.
     ///
-    /// The client connects on its first request, which also reports an invalid address. Requests need a tokio runtime.
+    /// The client does not connect until the first request, so an invalid address is reported by that request. Requests
+    /// need a tokio runtime.
     #[cfg(feature = "hyper")]
     #[must_use]
     pub fn new(address: &str) -> Self {
@@ -85,43 +87,45 @@ impl Client {
         self.change(|settings| settings.authorization = Some(value))
     }
 
-    /// Sets the datacenter of all requests. An empty name selects the agent's own.
+    /// Sets the datacenter for all requests. An empty name selects the agent's datacenter.
     #[must_use]
     pub fn with_datacenter(self, datacenter: impl Into<String>) -> Self {
         self.change(|settings| settings.datacenter = Some(datacenter.into()).filter(|name| !name.is_empty()))
     }
 
-    /// Sets whether any server may answer reads by default. Locks and semaphores ignore this setting.
+    /// Sets whether reads are stale by default, which lets any server answer them. Locks and semaphores ignore this
+    /// setting.
     #[must_use]
     pub fn with_stale_reads(self, stale: bool) -> Self {
         self.change(|settings| settings.stale_reads = stale)
     }
 
-    /// Sets the timeout of a request, 30 seconds by default. A blocking query adds its wait time. `None` waits forever.
+    /// Sets the request timeout, which is 30 seconds by default. A blocking query adds its wait time to the timeout.
+    /// `None` disables the timeout.
     #[must_use]
     pub fn with_timeout(self, timeout: Option<Duration>) -> Self {
         self.change(|settings| settings.timeout = timeout)
     }
 
-    /// Sets the limit for a response that is read into memory, 1 GiB by default.
+    /// Sets the size limit for a response that is read into memory. The default is 1 GiB.
     #[must_use]
     pub fn with_max_response_bytes(self, limit: usize) -> Self {
         self.change(|settings| settings.max_response_bytes = limit)
     }
 
-    /// Returns the datacenter of all requests, or `None` for the agent's own.
+    /// Returns the datacenter that requests are sent to, or `None` for the agent's datacenter.
     #[must_use]
     pub fn datacenter(&self) -> Option<&str> {
         self.settings.datacenter.as_deref()
     }
 
-    /// Returns whether any server may answer reads by default.
+    /// Returns whether reads are stale by default, which lets any server answer them.
     #[must_use]
     pub fn has_stale_reads(&self) -> bool {
         self.settings.stale_reads
     }
 
-    /// Returns the limit for a response that is read into memory.
+    /// Returns the size limit for a response that is read into memory.
     pub(crate) fn max_response_bytes(&self) -> usize {
         self.settings.max_response_bytes
     }
@@ -132,12 +136,12 @@ impl Client {
         self.transport.now()
     }
 
-    /// Waits on the transport's clock. Code that sleeps this way runs unchanged in the simulator.
+    /// Sleeps for `duration` on the transport's clock. Code that sleeps this way runs unchanged in the simulator.
     pub async fn sleep(&self, duration: Duration) {
         self.transport.sleep(duration).await;
     }
 
-    /// Runs `future` for at most `duration` on the transport's clock. Returns `None` if the time runs out.
+    /// Runs `future` for at most `duration` on the transport's clock. Returns `None` on timeout.
     pub fn timeout<T>(&self, duration: Duration, future: impl Future<Output = T>) -> impl Future<Output = Option<T>> {
         let expired = async move {
             self.sleep(duration).await;
@@ -151,7 +155,7 @@ impl Client {
         self.transport.spawn(Box::pin(task));
     }
 
-    /// Starts a request to any endpoint. `path` is relative to `/v1/` and not yet percent-encoded.
+    /// Creates a request to any endpoint. `path` is relative to `/v1/` and must not be percent-encoded.
     pub fn request(&self, method: Method, path: impl Into<String>) -> Request {
         let (path, timeout) = (path.into(), self.settings.timeout);
         Request { client: self.clone(), method, path, params: Vec::new(), body: Bytes::new(), timeout }
@@ -169,7 +173,7 @@ impl fmt::Debug for Client {
     }
 }
 
-/// An untyped request, for endpoints and parameters that have no method of their own.
+/// An untyped request, for endpoints and parameters that have no dedicated method.
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing until it is sent"]
 pub struct Request {
@@ -206,32 +210,33 @@ impl Request {
     /// Sets the body to the JSON encoding of `value`.
     ///
     /// # Panics
-    /// If `value` cannot be encoded, such as a map whose keys are not strings.
+    /// Panics if `value` cannot be encoded as JSON, such as a map whose keys are not strings.
     pub fn json(self, value: &impl Serialize) -> Self {
         self.body(serde_json::to_vec(value).expect("the request body can be encoded as JSON"))
     }
 
-    /// Extends the timeout by the time for which the agent may block.
+    /// Extends the timeout by `wait`, because the agent may block the request for that long.
     pub fn may_block(self, wait: Duration) -> Self {
         Self { timeout: self.timeout.map(|timeout| timeout.saturating_add(wait)), ..self }
     }
 
-    /// Sends the request and reads the response into memory. An error status is not an error here.
+    /// Sends the request and reads the response into memory. A response with an error status is returned as `Ok`.
     pub async fn send(mut self) -> Result<Response> {
-        let response = self.limited(self.exchange()).await?;
+        let response = self.with_request_timeout(self.exchange()).await?;
         // The agent redirects a path with empty segments to the path without them.
         if response.status == StatusCode::MOVED_PERMANENTLY && self.method == Method::GET && self.path.contains("//") {
             while self.path.contains("//") {
                 self.path = self.path.replace("//", "/");
             }
-            return self.limited(self.exchange()).await;
+            return self.with_request_timeout(self.exchange()).await;
         }
         Ok(response)
     }
 
-    /// Sends the request and returns the response with its body unread. The timeout applies only to the head.
+    /// Sends the request and returns the response with its body unread. The timeout applies only until the response
+    /// headers arrive.
     pub async fn stream(self) -> Result<http::Response<Body>> {
-        self.limited(self.open()).await
+        self.with_request_timeout(self.open()).await
     }
 
     /// Sends the request with a streamed body and without a timeout. `length` is the body's size, if it is known.
@@ -255,7 +260,7 @@ impl Request {
 
     /// Sends the request and returns the body of a successful response as a stream.
     pub(crate) async fn download(self) -> Result<Body> {
-        self.limited(async {
+        self.with_request_timeout(async {
             let response = self.open().await?;
             match response.status() {
                 StatusCode::OK => Ok(response.into_body()),
@@ -279,7 +284,7 @@ impl Request {
         Ok(Response { status: head.status, headers: head.headers, body })
     }
 
-    async fn limited<T>(&self, exchange: impl Future<Output = Result<T>>) -> Result<T> {
+    async fn with_request_timeout<T>(&self, exchange: impl Future<Output = Result<T>>) -> Result<T> {
         match self.timeout {
             Some(limit) => self.client.timeout(limit, exchange).await.unwrap_or(Err(Error::Timeout(limit))),
             None => exchange.await,
@@ -307,7 +312,7 @@ impl Request {
         for (name, value) in [(http::HeaderName::from_static("x-consul-token"), token), (AUTHORIZATION, authorization)]
         {
             let Some(value) = value else { continue };
-            // The authorization is base64, so only the token can be invalid.
+            // The `Authorization` value is base64-encoded, so only the token can be invalid.
             let mut value = HeaderValue::from_str(value).map_err(|_| {
                 Error::Invalid("the token contains characters that are not allowed in an HTTP header".to_owned())
             })?;
@@ -341,29 +346,31 @@ impl Response {
         self.headers.get(name)?.to_str().ok()?.parse().ok()
     }
 
-    /// Fails with [`Error::Unsupported`] unless the agent confirms that it has applied `parameter`. A response with an error status
-    /// other than 404 passes, so that the caller reports the agent's message.
+    /// Fails with [`Error::Unsupported`] unless the agent confirms that it has applied `parameter`. Error responses
+    /// other than 404 are returned unchanged, so that the caller reports the agent's message.
     pub(crate) fn confirmed(self, parameter: &str) -> Result<Self> {
         let is_answer = matches!(self.status, StatusCode::OK | StatusCode::NOT_FOUND);
         if is_answer && self.headers.get(lictor_api::response::APPLIED).is_none_or(|applied| applied != parameter) {
             return Err(Error::Unsupported(format!(
-                "the agent does not support ?{parameter}, because it is Consul or an older release of Lictor: upgrade the agent"
+                "the agent does not support the query parameter ?{parameter}, because it runs Consul or an older \
+                 release of Lictor: upgrade the agent"
             )));
         }
         Ok(self)
     }
 
-    /// Returns the body if the status is 200, and otherwise [`Error::Status`].
+    /// Returns the body, or fails with [`Error::Status`] if the status is not 200.
     pub fn ok(self) -> Result<Bytes> {
         if self.status == StatusCode::OK { Ok(self.body) } else { Err(self.into_error()) }
     }
 
-    /// Decodes the body if the status is 200, and otherwise returns [`Error::Status`].
+    /// Decodes the JSON body, or fails with [`Error::Status`] if the status is not 200.
     pub fn json<T: DeserializeOwned>(self) -> Result<T> {
         decode(&self.ok()?)
     }
 
-    /// Like [`json`](Self::json), but also decodes a JSON object that comes with the status `also`.
+    /// Decodes the body like [`json`](Self::json), but accepts a second status besides 200. The argument `also` is that
+    /// status. A response with that status must have a JSON object as its body.
     pub(crate) fn json_despite<T: DeserializeOwned>(self, also: StatusCode) -> Result<T> {
         if self.status == also && self.body.starts_with(b"{") { decode(&self.body) } else { self.json() }
     }

@@ -1,4 +1,4 @@
-//! The error of a request.
+//! The error type that all client requests return.
 
 use std::fmt::{self, Write as _};
 use std::time::Duration;
@@ -14,13 +14,13 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The transport could not complete the exchange.
+    /// The transport failed to send the request or to receive the response.
     #[error(transparent)]
     Transport(#[from] TransportError),
-    /// The response did not arrive within this time.
+    /// The response did not arrive within the given timeout.
     #[error("the agent did not respond within {}", lictor_core::duration::format(*.0))]
     Timeout(Duration),
-    /// The agent responded with an error status. The wording is that of Consul's client.
+    /// The agent responded with an error status. The message has the same wording as in Consul's client.
     #[error("Unexpected response code: {}{}", status.as_u16(), Parenthesized(text))]
     Status {
         /// The status code.
@@ -34,7 +34,7 @@ pub enum Error {
     /// The request cannot be expressed in HTTP, and was not sent.
     #[error("{0}")]
     Invalid(String),
-    /// The agent ignored a parameter that it does not know. Nothing was written.
+    /// The agent does not support a parameter or endpoint that the request needs. Nothing was written.
     #[error("{0}")]
     Unsupported(String),
     /// The agent applied a write to this key but ignored its TTL, so the key does not expire.
@@ -45,14 +45,16 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns whether a write that failed with this error may have been applied, or may still be applied later.
+    /// Returns whether a failed write may have been applied despite this error, or may still be applied later.
     ///
-    /// If so, read the data before you retry, or use a write that is safe to repeat, such as check-and-set.
+    /// If this method returns `true`, read the data before you retry. Alternatively, use a write that is safe to
+    /// repeat, such as check-and-set.
     #[must_use]
     pub fn may_have_been_applied(&self) -> bool {
         match self {
             Self::Transport(error) => error.failure() == Failure::Interrupted,
-            // A server reports a lost leadership or a failed forward as 500, although the entry may be in the log.
+            // A server responds with 500 if it loses leadership or fails to forward the request. In both cases, the
+            // entry may already be in the log.
             Self::Status { status, .. } => !status.is_client_error() && !status.is_redirection(),
             Self::Timeout(_) | Self::Decode(_) | Self::TtlIgnored(_) => true,
             Self::Invalid(_) | Self::Unsupported(_) => false,
@@ -80,7 +82,8 @@ impl Error {
     }
 }
 
-/// An agent's message in parentheses, with control characters escaped. An empty message displays as nothing.
+/// A wrapper that displays an agent's message in parentheses, with control characters escaped. If the message is empty,
+/// the wrapper displays nothing.
 struct Parenthesized<'a>(&'a str);
 
 impl fmt::Display for Parenthesized<'_> {

@@ -22,8 +22,8 @@ use crate::transport::{Body, BoxError, BoxFuture, Transport, TransportError};
 
 /// The default number of idle connections that are kept.
 const MAX_IDLE: usize = 8;
-/// How long an idle connection is reused. This is far below the idle timeouts of agents and proxies, because a write
-/// that meets a closing connection has an unknown outcome.
+/// The idle timeout for pooled connections. It is far below the idle timeouts of agents and proxies, so that the other
+/// side does not close a connection during a write. The outcome of such a write would be unknown.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A byte stream to an agent.
@@ -93,8 +93,9 @@ impl HttpTransport {
 
     /// Creates a transport that calls `connect` for each new connection. Use it for TLS or an in-process stream.
     ///
-    /// `host` is the value of the `Host` header. An error of the kind [`io::ErrorKind::InvalidInput`] or
-    /// [`io::ErrorKind::InvalidData`], which rustls uses for a failed handshake, counts as permanent.
+    /// `host` is the value of the `Host` header. A connection error of the kind [`io::ErrorKind::InvalidInput`] or
+    /// [`io::ErrorKind::InvalidData`] is treated as permanent, because rustls uses these kinds to report a failed
+    /// handshake.
     ///
     /// ```
     /// # use lictor_client::{Client, HttpTransport};
@@ -117,7 +118,8 @@ impl HttpTransport {
         Self { host: host.into(), connect: Arc::new(connect), pool: Pool::new(MAX_IDLE), origin: Instant::now() }
     }
 
-    /// Sets how many idle connections are kept for reuse, 8 by default. With 0, each request has its own connection.
+    /// Sets how many idle connections are kept for reuse. The default is 8. With 0, each request opens a new
+    /// connection.
     #[must_use]
     pub fn max_idle_connections(self, limit: usize) -> Self {
         Self { pool: Pool::new(limit), ..self }
@@ -162,7 +164,7 @@ impl HttpTransport {
         Ok(self.with_body(response, connection))
     }
 
-    /// Converts the response's body, which returns the connection to the pool once it has been read.
+    /// Wraps the response body so that the connection returns to the pool once the body has been read to the end.
     fn with_body(&self, response: Response<Incoming>, connection: Connection) -> Response<Body> {
         let next = |(mut body, connection, this): (Incoming, Connection, Self)| async move {
             while let Some(frame) = body.frame().await {
@@ -185,7 +187,8 @@ impl Transport for HttpTransport {
             if let Some(mut connection) = self.pool.take() {
                 match connection.sender.try_send_request(request.clone().map(outgoing)).await {
                     Ok(response) => return Ok(self.with_body(response, connection)),
-                    // The agent may have closed the idle connection. Only a read or an unsent write is safe to repeat.
+                    // The agent may have closed the idle connection. A request is safe to repeat only if it is a read
+                    // or was never sent.
                     Err(error) if error.message().is_some() || request.method() == Method::GET => {}
                     Err(error) => return Err(self.interrupted(error.into_error())),
                 }

@@ -1,5 +1,5 @@
-//! An async, typed client for the HTTP API of Lictor and Consul. This program connects to a local agent, such as
-//! `lictor agent -dev`, and increments a counter while it holds a lock:
+//! An async, typed client for the HTTP API of Lictor and Consul. The following example connects to a local agent, such
+//! as `lictor agent -dev`, and increments a counter while holding a lock:
 //!
 //! ```
 //! use lictor_client::{Client, Op};
@@ -60,7 +60,8 @@ pub use transport::Transport;
 pub use watch::Watch;
 pub use {bytes, http};
 
-/// Compiles the examples of the guide, through a symbolic link that `cargo package` replaces with a copy.
+/// Compiles the guide's examples as doctests. `guide.markdown` is a symbolic link that `cargo package` replaces with a
+/// copy.
 #[cfg(all(doctest, feature = "hyper"))]
 #[doc = include_str!("../guide.markdown")]
 struct Guide;

@@ -1,4 +1,4 @@
-//! Reads, with their consistency modes and blocking.
+//! Read requests, with support for consistency modes and blocking queries.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,14 +11,14 @@ use crate::client::{Client, Request, Response};
 use crate::error::Result;
 use crate::transport::BoxFuture;
 
-/// The longest time for which an agent blocks a query.
+/// The maximum wait time that an agent allows for a blocking query.
 const MAX_WAIT: Duration = Duration::from_secs(600);
 
 /// The consistency mode of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Consistency {
-    /// The leader answers under its lease.
+    /// The leader answers while it holds its lease, without contacting a quorum.
     #[default]
     Default,
     /// The leader answers after a quorum has confirmed its leadership.
@@ -27,7 +27,7 @@ pub enum Consistency {
     Stale,
 }
 
-/// The result of a read, with the index to block on.
+/// The result of a read, with the index to use for the next blocking query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Indexed<T> {
@@ -37,12 +37,12 @@ pub struct Indexed<T> {
     pub index: u64,
     /// Whether the answering server knew a leader.
     pub known_leader: bool,
-    /// The time since the answering server heard from the leader.
+    /// The time since the server that answered was last in contact with the leader.
     pub last_contact: Duration,
 }
 
 impl<T> Indexed<T> {
-    /// Decodes a response and takes the metadata from its headers.
+    /// Decodes a response, and reads the metadata from its headers.
     pub(crate) fn decode(response: Response, decode: Decoder<T>) -> Result<Self> {
         Ok(Self {
             index: response.index().unwrap_or(0),
@@ -56,14 +56,14 @@ impl<T> Indexed<T> {
 /// A function that turns a response into the result of a query.
 pub(crate) type Decoder<T> = fn(Response) -> Result<T>;
 
-/// What counts as a change when a query is watched.
+/// The kind of difference that a watch treats as a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Changes {
     /// Any difference in the body.
     Body,
-    /// Any difference except in `CreateIndex` and `ModifyIndex`.
+    /// Any difference in the body, except in `CreateIndex` and `ModifyIndex`.
     Content,
-    /// New events. Their indexes are hashes and have no order.
+    /// A new user event. Event indexes are hashes, so they are not ordered.
     Events,
 }
 
@@ -90,7 +90,7 @@ pub struct Query<T> {
 }
 
 impl Client {
-    /// Starts a read of any endpoint that returns JSON. `path` is relative to `/v1/`.
+    /// Creates a query for any endpoint that returns JSON. `path` is relative to `/v1/`.
     pub fn query<T: DeserializeOwned>(&self, path: impl Into<String>) -> Query<T> {
         self.query_with(path, Response::json)
     }
@@ -101,13 +101,14 @@ impl Client {
         Query { request, consistency, index: 0, wait: None, decode, changes: Changes::Body }
     }
 
-    /// Starts a read of a list or map, which older releases of Consul write as `null` if it is empty.
+    /// Creates a query for a list or map. Treats `null` as empty, because older releases of Consul encode an empty
+    /// result that way.
     pub(crate) fn query_all<T: DeserializeOwned + Default>(&self, path: impl Into<String>) -> Query<T> {
         self.query_with(path, |response| response.json().map(Option::unwrap_or_default))
     }
 }
 
-/// Decodes a list. The status 404 and `null` yield an empty one.
+/// Decodes a list. Returns an empty list for status 404 or a `null` body.
 pub(crate) fn list_or_missing<T: DeserializeOwned>(response: Response) -> Result<Vec<T>> {
     match response.status {
         StatusCode::NOT_FOUND => Ok(Vec::new()),
@@ -115,7 +116,7 @@ pub(crate) fn list_or_missing<T: DeserializeOwned>(response: Response) -> Result
     }
 }
 
-/// Decodes the only element of a list, if there is one.
+/// Decodes a list and returns its first element, or `None` if the list is empty or missing.
 pub(crate) fn first_or_missing<T: DeserializeOwned>(response: Response) -> Result<Option<T>> {
     Ok(list_or_missing(response)?.into_iter().next())
 }
@@ -136,12 +137,13 @@ impl<T> Query<T> {
         self.consistency(Consistency::Stale)
     }
 
-    /// Blocks until the result's index exceeds `index` or the wait time ends. An index of 0 does not block.
+    /// Makes the query block until the result's index exceeds `index` or the wait time ends. An index of 0 does not
+    /// block.
     pub fn after(self, index: u64) -> Self {
         Self { index, ..self }
     }
 
-    /// Sets how long a blocking query waits. The agent's default is 5 minutes, and its maximum is 10.
+    /// Sets how long a blocking query waits. The agent's default is 5 minutes, and its maximum is 10 minutes.
     pub fn wait(self, wait: Duration) -> Self {
         Self { wait: Some(wait), ..self }
     }
@@ -161,7 +163,7 @@ impl<T> Query<T> {
         self.param("near", node)
     }
 
-    /// Adds any query parameter.
+    /// Adds an arbitrary query parameter.
     pub fn param(self, name: &str, value: impl fmt::Display) -> Self {
         Self { request: self.request.param(name, value), ..self }
     }
@@ -187,7 +189,7 @@ impl<T> Query<T> {
     /// Sends the query and returns the result with its index.
     pub async fn indexed(self) -> Result<Indexed<T>> {
         let response = self.to_request().send().await?;
-        // Consul can answer with the index 0. A query after that index would not block, so a loop would spin.
+        // Consul can return an index of 0. A query with that index would not block, so a polling loop would spin.
         let index = response.index().map_or(0, |index| index.max(1));
         Ok(Indexed { index, ..Indexed::decode(response, self.decode)? })
     }
@@ -199,7 +201,7 @@ impl<T> Query<T> {
             if let Some(wait) = self.wait {
                 request = request.param("wait", duration::format(wait));
             }
-            // A wait time of zero selects the agent's default. The agent adds up to a sixteenth as jitter.
+            // A wait time of zero selects the agent's default. The agent adds up to 1/16 of the wait time as jitter.
             let wait = self.wait.filter(|wait| !wait.is_zero()).unwrap_or(MAX_WAIT);
             request = request.may_block(wait.saturating_add(wait / 16));
         }

@@ -1,4 +1,4 @@
-//! The client's only access to the network, the clock and the executor.
+//! The `Transport` trait, which is the client's only access to the network, the clock and the executor.
 
 use std::fmt;
 use std::pin::Pin;
@@ -7,21 +7,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 
-/// A boxed future that can move between threads.
+/// A boxed future that is `Send`.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// A boxed error that can move between threads.
+/// A boxed error that is `Send` and `Sync`.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// A way to reach one agent, with a clock and an executor.
+/// An HTTP transport to one agent, together with a clock and an executor.
 pub trait Transport: Send + Sync + 'static {
-    /// Sends a request and returns the response as soon as its head has arrived.
+    /// Sends a request and returns the response as soon as its headers have arrived.
     ///
-    /// The URI has only a path and a query. The transport adds `Host` and the framing headers. It must not send a write
-    /// twice. Dropping the future or the response body cancels the request.
+    /// The URI has only a path and a query. The transport adds `Host` and the framing headers, and must not send a
+    /// write twice. Dropping the future or the response body cancels the request.
     fn send(&self, request: http::Request<Bytes>) -> BoxFuture<'_, Result<http::Response<Body>, TransportError>>;
 
-    /// Sends a request whose body may not fit in memory. The default collects the body and calls [`send`](Self::send).
+    /// Sends a request whose body may not fit in memory. The default implementation collects the body and calls
+    /// [`send`](Self::send).
     fn upload(&self, request: http::Request<Body>) -> BoxFuture<'_, Result<http::Response<Body>, TransportError>> {
         Box::pin(async {
             let (head, body) = request.into_parts();
@@ -40,19 +41,20 @@ pub trait Transport: Send + Sync + 'static {
     fn spawn(&self, task: BoxFuture<'static, ()>);
 }
 
-/// The point at which an exchange failed.
+/// The kind of a transport failure, which shows whether the agent may have received the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Failure {
     /// The agent could not be reached, and did not receive the request.
     Unreachable,
-    /// The agent did not receive the request, and a retry will not help. An untrusted certificate is an example.
+    /// The agent did not receive the request, and a retry will not help, for example because a certificate is not
+    /// trusted.
     Rejected,
-    /// The exchange broke off after the agent may have received the request.
+    /// The request was interrupted, and the agent may have received it.
     Interrupted,
 }
 
-/// A failed exchange. It displays as its cause.
+/// An error from a transport. Its message is the message of the underlying cause.
 #[derive(Debug)]
 pub struct TransportError {
     failure: Failure,
@@ -75,7 +77,7 @@ impl TransportError {
         Self { failure: Failure::Interrupted, cause: cause.into() }
     }
 
-    /// Returns the point at which the exchange failed.
+    /// Returns the kind of failure.
     #[must_use]
     pub const fn failure(&self) -> Failure {
         self.failure
@@ -100,7 +102,7 @@ impl std::error::Error for TransportError {
     }
 }
 
-/// A body that arrives in chunks. Use [`From<Bytes>`] for a complete one.
+/// An HTTP body that is streamed in chunks. Use [`From<Bytes>`] for a body that is already in memory.
 pub struct Body(Pin<Box<dyn Stream<Item = Result<Bytes, TransportError>> + Send>>);
 
 impl Body {

@@ -1,4 +1,4 @@
-//! Watches: a loop of blocking queries that reports each change once.
+//! Watches, which run blocking queries in a loop and report each change once.
 //!
 //! ```no_run
 //! # async fn example(client: lictor_client::Client) {
@@ -28,14 +28,15 @@ use crate::client::{Client, Response, decode};
 use crate::error::{Error, Result};
 use crate::query::{Changes, Indexed, Query};
 
-/// The delay after the first failure. It grows with the square of the number of consecutive failures.
+/// The retry delay after the first failure. The delay grows with the square of the number of consecutive failures.
 const FIRST_DELAY: Duration = Duration::from_secs(5);
-/// The longest delay after a failure.
+/// The maximum retry delay.
 const MAX_DELAY: Duration = Duration::from_secs(180);
 /// The interval at which an endpoint without an index is polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Matches the index fields of an object. It cannot match inside a string, where quotes are escaped.
+/// A pattern that matches the `CreateIndex` and `ModifyIndex` fields of a JSON object. The pattern cannot match inside
+/// a string, because quotes are escaped there.
 static INDEXES: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r#",\s*"(?:Create|Modify)Index":\s*[0-9]+"#).expect("the pattern is valid"));
 
@@ -45,13 +46,14 @@ static INDEXES: LazyLock<Regex> =
 pub struct Watch<T> {
     /// The query, with the index to block on. The index is 0 after a failure.
     query: Query<T>,
-    /// The index of the last response. Events up to this one are not reported again.
+    /// The index of the last response. An event watch uses it to skip the events up to and including this index.
     delivered: u64,
-    /// The status and the compared part of the last reported response.
+    /// The status and body of the last reported response, for detecting changes. The body is reduced to the part that
+    /// the watch compares.
     known: Option<(StatusCode, Bytes)>,
     /// The number of consecutive failures.
     failures: u32,
-    /// The earliest time of the next request.
+    /// The earliest time at which the next request may be sent.
     resume_at: Duration,
 }
 
@@ -66,12 +68,13 @@ impl<T> Query<T> {
 }
 
 impl<T> Watch<T> {
-    /// Skips the events up to the one with this index, which an earlier watch has reported.
+    /// Skips all events up to and including the event with this `index`. Use this method to resume where an earlier
+    /// watch stopped.
     pub const fn skip_events_until(&mut self, index: u64) {
         self.delivered = index;
     }
 
-    /// Returns the backoff that follows the last failure: 5 s, 20 s, 45 s and so on, up to 3 minutes.
+    /// Returns the delay before the next retry: 5 s, 20 s, 45 s and so on, up to 3 minutes.
     #[must_use]
     pub fn retry_delay(&self) -> Duration {
         FIRST_DELAY.saturating_mul(self.failures.saturating_mul(self.failures)).min(MAX_DELAY)
@@ -79,8 +82,8 @@ impl<T> Watch<T> {
 
     /// Waits for the next change. The first result counts as a change.
     ///
-    /// After an error the watch remains usable: the next call waits for [`retry_delay`](Self::retry_delay) and tries
-    /// again. Dropping the future loses no change.
+    /// The watch remains usable after an error: the next call waits for [`retry_delay`](Self::retry_delay) and tries
+    /// again. This method is cancel safe, so no change is lost if the future is dropped.
     pub async fn next(&mut self) -> Result<Indexed<T>> {
         let client = self.query.client().clone();
         loop {
@@ -105,7 +108,7 @@ impl<T> Watch<T> {
         }
     }
 
-    /// Returns the change that a response contains, if any.
+    /// Handles a response. Returns the new result if the response contains a change.
     fn handle(&mut self, mut response: Response) -> Result<Option<Indexed<T>>> {
         let changes = self.query.changes;
         let compared = match changes {
@@ -114,7 +117,8 @@ impl<T> Watch<T> {
         };
         let current = Some((response.status, compared));
         let index = response.index().unwrap_or(0);
-        // A change of the token's rules can change other results without a new index, but it adds no event.
+        // A change to the token's rules can alter the result without a new index. A watch of events must not report
+        // such a change as a new event.
         let has_no_new_event = changes == Changes::Events && index != 0 && index == self.query.index;
         let mut change = None;
         if current != self.known && !(has_no_new_event && response.status == StatusCode::OK) {
@@ -127,7 +131,7 @@ impl<T> Watch<T> {
         if index == 0 {
             self.resume_at = self.query.client().now() + POLL_INTERVAL;
         }
-        // A lower index comes from a new cluster or a lagging server. Blocking on the old one could miss changes.
+        // A lower index comes from a new cluster or a lagging server. Blocking on the old index could miss changes.
         self.query.index = if index < self.query.index && changes != Changes::Events { 0 } else { index };
         self.delivered = index;
         Ok(change)
@@ -138,7 +142,8 @@ fn without_indexes(body: &[u8]) -> Bytes {
     INDEXES.replace_all(body, &b""[..]).into_owned().into()
 }
 
-/// Returns the JSON of the events after the one with `index`, or of all events if none has that index.
+/// Returns the JSON of the events that follow the event with this `index`. If no event has that index, returns all
+/// events.
 fn events_after(index: u64, response: Response) -> Result<Bytes> {
     let events = response.json::<Option<Vec<Value>>>()?.unwrap_or_default();
     let index_of = |event: &Value| Uuid::try_parse(event.get("ID")?.as_str()?).ok().map(index_of);
@@ -173,7 +178,7 @@ pub enum Subject {
     },
     /// The checks of one service.
     ChecksOf(String),
-    /// The checks in one state, or in `any`.
+    /// The checks in one state, or all checks if the state is `any`.
     ChecksIn(String),
     /// The events with one name, or all events if the name is empty.
     Event(String),
@@ -201,7 +206,7 @@ impl Client {
         self.query_json(subject).watch()
     }
 
-    /// Returns the query behind [`watch_json`](Self::watch_json), so that you can set its options.
+    /// Returns the query that [`watch_json`](Self::watch_json) uses, so that you can set its options.
     pub fn query_json(&self, subject: &Subject) -> Query<String> {
         let verbatim = |response| line(response, |body| Ok(String::from_utf8_lossy(body.trim_ascii()).into_owned()));
         let content = |response| {
@@ -234,7 +239,8 @@ fn line(response: Response, format: fn(&[u8]) -> Result<String>) -> Result<Strin
     if response.status == StatusCode::NOT_FOUND { Ok("null".to_owned()) } else { format(&response.ok()?) }
 }
 
-/// An entry as a watch handler receives it: Consul's Go client orders the fields differently from the agent.
+/// A key/value entry in the form that a watch handler receives. Consul's Go client orders the fields differently from
+/// the agent.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct HandlerEntry {

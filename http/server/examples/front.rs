@@ -1,4 +1,4 @@
-//! Measures the cost of the HTTP front end alone, with a load generator such as wrk:
+//! Serves a fixed response, so that a load generator such as wrk can measure the cost of the HTTP front end alone:
 //!
 //! ```text
 //! cargo run --release -p lictor-http --example front    # serves one made-up entry on port 8580

@@ -1,4 +1,5 @@
-//! Drives [`lictor_api::audit`] for each request: makes its lookups, and hands its record to the process.
+//! Drives [`lictor_api::audit`] for each request: performs the token lookups, and passes the finished record to the
+//! host process.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
@@ -15,41 +16,41 @@ use crate::backend::Backend;
 use crate::client::Client;
 use crate::response::{HttpResponse, Reason, Refusal};
 
-/// The audit log of the host process. No method may block.
+/// The host process's audit log. None of these methods may block.
 pub trait AuditSink: Send + Sync {
-    /// Returns the agent's latest view, for its name and its tokens.
+    /// Returns the agent's latest view, which provides the node name and the agent's tokens.
     fn view(&self) -> Arc<View>;
 
-    /// Returns the time of a monotonic clock.
+    /// Returns the current time on a monotonic clock.
     fn now(&self) -> Instant;
 
     /// Returns whether reads are recorded.
     fn records_reads(&self) -> bool;
 
-    /// Returns whether writes must be refused at the moment, because they cannot be recorded.
+    /// Returns whether writes must currently be refused because they cannot be recorded.
     fn refuses_writes(&self) -> bool;
 
-    /// Queues a line for the log.
+    /// Queues a line to be written to the audit log.
     fn append(&self, line: String);
 }
 
 tokio::task_local! {
-    /// The record of the request that this task handles.
+    /// The audit record of the request that the current task is handling.
     static CURRENT: Arc<Pending>;
 }
 
-/// The audit log as all requests share it.
+/// The audit state shared by all requests.
 pub(crate) struct Auditor {
     sink: Arc<dyn AuditSink>,
     call: Backend,
     accessors: Mutex<Accessors>,
 }
 
-/// A record that is written when it is dropped, so a request is also recorded if its client disconnects.
+/// An audit record in progress. The record is written on drop, so a request is recorded even if its client disconnects.
 struct Pending {
     auditor: Arc<Auditor>,
     source: String,
-    /// `None` once the calls of a UI form have records of their own.
+    /// The record. `None` for a web UI form, because each call that the form makes gets a separate record.
     entry: Mutex<Option<Entry>>,
 }
 
@@ -66,7 +67,7 @@ impl Auditor {
         Pending { auditor: Arc::clone(self), source, entry: Mutex::new(Some(entry)) }
     }
 
-    /// Records the request that `handling` answers.
+    /// Runs the request handler `handling`, and records the request and its outcome.
     pub(crate) async fn record(
         self: &Arc<Self>,
         head: &Head,
@@ -83,7 +84,7 @@ impl Auditor {
         result
     }
 
-    /// Returns the backend for API requests, which adds each reply to the record of its request.
+    /// Returns the backend for API requests. This backend adds each reply to the request's audit record.
     pub(crate) fn api_backend(&self) -> Backend {
         let call = Arc::clone(&self.call);
         Arc::new(move |next| {
@@ -96,7 +97,7 @@ impl Auditor {
         })
     }
 
-    /// Returns the backend for the web UI, which gives each write a record of its own.
+    /// Returns the backend for the web UI. This backend creates a separate audit record for each write.
     pub(crate) fn ui_backend(self: &Arc<Self>) -> Backend {
         let auditor = Arc::clone(self);
         Arc::new(move |call: Call| match audit::is_write(&call.request) {
@@ -142,7 +143,7 @@ impl Pending {
         }
     }
 
-    /// Identifies the caller. Returns whether the request may run.
+    /// Looks up the caller's identity, and returns whether the request may proceed.
     async fn admit(&self) -> bool {
         self.find_accessors().await;
         self.update(|entry| entry.may_be_refused()) != Some(true) || !self.auditor.sink.refuses_writes()
@@ -158,12 +159,13 @@ impl Drop for Pending {
     }
 }
 
-/// Updates the record of the current request. Does nothing without an audit log.
+/// Updates the audit record of the current request. Does nothing if the audit log is disabled.
 pub(crate) fn note(update: impl FnOnce(&mut Entry)) {
     let _ = CURRENT.try_with(|pending| pending.update(update));
 }
 
-/// Identifies the caller of the current request before the request runs. Fails if the request must be refused.
+/// Looks up the caller's identity before the current request runs. Returns a 503 response if the request must be
+/// refused because it cannot be recorded.
 pub(crate) async fn admit() -> Result<(), HttpResponse> {
     let Ok(pending) = CURRENT.try_with(Arc::clone) else { return Ok(()) };
     if pending.admit().await {

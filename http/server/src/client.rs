@@ -22,10 +22,10 @@ pub(crate) struct Client {
     name: String,
     /// The client's IP address; `None` for Unix sockets and in-process connections.
     pub(crate) ip: Option<IpAddr>,
-    /// Whether the client is on this machine.
+    /// Whether the client is on the same machine as the server.
     pub(crate) is_local: bool,
     /// Whether a large response was sent on this connection. Such a response holds memory until the client reads it.
-    is_sent_much: AtomicBool,
+    has_large_response: AtomicBool,
     /// Whether the client has closed its half of the connection.
     has_closed: AtomicBool,
     /// The number of requests whose response is not yet complete.
@@ -50,7 +50,7 @@ impl Served {
     }
 }
 
-/// A response body that keeps its request counted as in progress.
+/// A response body whose request counts as in progress until the body is dropped.
 pub(crate) struct ServedBody<B> {
     body: B,
     _served: Served,
@@ -83,18 +83,26 @@ impl Client {
     }
 
     fn new(name: String, ip: Option<IpAddr>, is_local: bool) -> Self {
-        let (is_sent_much, requests) = (AtomicBool::new(false), AtomicUsize::new(0));
-        Self { name, ip, is_local, is_sent_much, has_closed: AtomicBool::new(false), open: Arc::default(), requests }
+        let (has_large_response, requests) = (AtomicBool::new(false), AtomicUsize::new(0));
+        Self {
+            name,
+            ip,
+            is_local,
+            has_large_response,
+            has_closed: AtomicBool::new(false),
+            open: Arc::default(),
+            requests,
+        }
     }
 
-    /// Returns the client of a TCP connection between two addresses.
+    /// Creates the state for a TCP connection from `from` to the local address `to`.
     pub(crate) fn of_tcp(from: SocketAddr, to: Option<IpAddr>) -> Self {
         let ip = from.ip().to_canonical();
         let is_local = ip.is_loopback() || to.is_some_and(|to| to.to_canonical() == ip);
         Self::new(from.to_string(), Some(ip), is_local)
     }
 
-    /// Returns the client of a Unix socket or of an in-process connection.
+    /// Creates the state for a Unix socket or in-process connection.
     pub(crate) fn of_unix(path: String) -> Self {
         Self::new(path, None, true)
     }
@@ -108,7 +116,7 @@ impl Client {
 
     /// Records that a large response is being sent. This enables the write timeout for the rest of the connection.
     pub(crate) fn note_large_answer(&self) {
-        self.is_sent_much.store(true, Ordering::Relaxed);
+        self.has_large_response.store(true, Ordering::Relaxed);
     }
 }
 
@@ -118,17 +126,21 @@ impl fmt::Display for Client {
     }
 }
 
-/// The time allowed for a response after the client has closed its half of the connection. The client may still be waiting, which Go's
-/// server allows, or it may have disconnected. The blocking queries of a disconnected client are cancelled after this time.
+/// The grace period for a half-closed connection. A client that has closed its half may have disconnected, or may still
+/// be waiting for the response, which Go's server permits. When the grace period ends, the client's blocking queries
+/// are cancelled.
 const HALF_CLOSED: Duration = Duration::from_secs(2);
 
 /// The maximum number of body bytes per read. hyper keeps a buffer of twice this size for each connection. Without the limit, that buffer
 /// grows to hundreds of kilobytes.
 const READ_BYTES: usize = 16 << 10;
 
-/// A wrapper around a client's stream. It fails a write if the client leaves a large response unread for too long, delays EOF while a
-/// request is in progress, and percent-encodes the URLs in request lines.
-pub(crate) struct Attended<S> {
+/// A wrapper around a client's stream. The wrapper has three jobs:
+///
+/// - It fails a write if the client leaves a large response unread for too long.
+/// - It delays EOF while a request is in progress.
+/// - It percent-encodes the URLs in request lines.
+pub(crate) struct ClientStream<S> {
     stream: S,
     client: Arc<Client>,
     /// The write timeout for large responses.
@@ -140,14 +152,14 @@ pub(crate) struct Attended<S> {
     lines: RequestLines,
 }
 
-impl<S> Attended<S> {
+impl<S> ClientStream<S> {
     pub(crate) fn new(stream: S, client: Arc<Client>, stall: Duration) -> Self {
         Self { stream, client, stall, deadline: None, end: None, lines: RequestLines::default() }
     }
 
     /// Returns the result of a write, or a timeout error if a large response has been blocked for too long.
-    fn attend<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        if written.is_ready() || !self.client.is_sent_much.load(Ordering::Relaxed) {
+    fn check_write_timeout<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if written.is_ready() || !self.client.has_large_response.load(Ordering::Relaxed) {
             self.deadline = None;
             return written;
         }
@@ -157,7 +169,7 @@ impl<S> Attended<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Attended<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.lines.read_rest(buffer) {
             return Poll::Ready(Ok(()));
@@ -186,10 +198,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for Attended<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Attended<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.attend(cx, written)
+        self.check_write_timeout(cx, written)
     }
 
     fn poll_write_vectored(
@@ -198,7 +210,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Attended<S> {
         pieces: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, pieces);
-        self.attend(cx, written)
+        self.check_write_timeout(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -221,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_of_this_machine_are_local() {
+    fn clients_on_the_same_machine_are_local() {
         let client = |from: &str, to: &str| Client::of_tcp(from.parse().unwrap(), to.parse().ok());
         assert!(client("127.0.0.5:1", "127.0.0.1").is_local);
         assert!(client("10.0.0.1:1", "10.0.0.1").is_local && client("[::ffff:10.0.0.1]:1", "10.0.0.1").is_local);
@@ -229,7 +241,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_large_answers_must_be_read_in_time() {
+    async fn write_timeout_applies_only_after_a_large_response() {
         let stall = Duration::from_secs(30);
         for (is_large, outcome) in [(false, None), (true, Some(io::ErrorKind::TimedOut))] {
             let (stream, _unread) = tokio::io::duplex(16);
@@ -237,7 +249,7 @@ mod tests {
             if is_large {
                 client.note_large_answer();
             }
-            let mut stream = Attended::new(stream, client, stall);
+            let mut stream = ClientStream::new(stream, client, stall);
             let writing = tokio::time::timeout(stall * 4, stream.write_all(&[0; 64])).await;
             assert_eq!(writing.ok().map(|written| written.unwrap_err().kind()), outcome);
         }

@@ -1,12 +1,15 @@
-//! Request coalescing: a long response is serialized once for all equal requests, and only if there is memory to buffer it.
+//! Coalesces identical requests, so that a large response is serialized only once. Serialization also waits until there
+//! is enough memory to buffer the response.
 //!
-//! Most responses are short and are serialized on the request's own task. Long responses follow the rules below, so that a thousand clients
-//! that request a long list use no more memory than a few, and do not delay small requests:
+//! Most responses are small and are serialized on the request's own task. Large responses follow the rules below. As a
+//! result, a thousand clients that request the same large list use no more memory than a few clients would. They also
+//! do not delay small requests.
 //!
-//! - Equal requests are handled one at a time. A request that arrived before the latest call to the agent gets that call's response. If the
-//!   agent returns the same rows again, their JSON is reused.
-//! - A read that waits for its turn or for memory does not hold a reply. The agent is called again when the read can proceed.
-//! - Long JSON is serialized on blocking threads, which leave one processor free if there are several.
+//! - Identical requests are handled one at a time. If a request arrived before the latest call to the agent, the
+//!   request reuses that call's response. If the agent returns the same rows again, their JSON is reused.
+//! - A queued read does not keep the agent's reply in memory. The agent is called again once the read can proceed.
+//! - Large responses are serialized on blocking threads. On a machine with several CPUs, these threads leave one CPU
+//!   free.
 
 use std::hash::{BuildHasher as _, Hash as _, Hasher as _, RandomState};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,18 +33,20 @@ use crate::backend::Backend;
 use crate::client::Client;
 use crate::memory::{Memory, WAIT, busy};
 use crate::response::{self, HttpResponse};
+use crate::watchers::{WatcherResponses, convert_short};
 
 /// How long a response stays cached after its last use.
-const KEPT: Duration = Duration::from_secs(1);
+const CACHE_TTL: Duration = Duration::from_secs(1);
 
-/// The maximum number of cached lists. Requests for further lists are not coalesced.
-const MAX_KNOWN: usize = 64;
+/// The maximum number of cached responses. Once the cache is full, requests for other responses are not coalesced.
+const MAX_CACHED: usize = 64;
 
-/// The maximum number of long replies from the agent that are held at the same time. Each takes about as much memory as its JSON, unless it
-/// shares its rows with the store.
+/// The maximum number of large agent replies in memory at the same time. Each reply takes about as much memory as its
+/// JSON, unless the reply shares its rows with the store.
 const MAX_HELD: usize = 4;
 
-/// The maximum number of attempts to serialize a response, which may grow while the request waits for memory.
+/// The maximum number of attempts to serialize a response. Several attempts may be needed, because the response can
+/// grow while the request waits for memory.
 const ATTEMPTS: usize = 4;
 
 /// Returns whether a call can be repeated without side effects.
@@ -59,39 +64,41 @@ fn blocks(call: &Call) -> bool {
     call.request.unwrapped().read_options().is_some_and(|read| read.index > Index(0))
 }
 
-/// Turns a blocking query into a read of the current result.
+/// Converts a blocking query into a read that returns the current result immediately.
 fn stop_blocking(call: &mut Call) {
     if let Some(read) = call.request.unwrapped_mut().read_options_mut() {
         *read = ReadOptions { consistency: read.consistency, ..ReadOptions::default() };
     }
 }
 
-/// Sends requests to the agent, and coalesces those with long responses.
-pub(crate) struct Lists {
+/// Sends requests to the agent, and coalesces identical requests that have large responses.
+pub(crate) struct Coalescer {
     call: Backend,
     memory: Memory,
-    known: Arc<Known>,
+    cache: Arc<Cache>,
     held: Arc<Semaphore>,
+    watchers: WatcherResponses,
 }
 
-/// The cache of recently requested lists.
+/// The cache of recently requested large responses.
 #[derive(Default)]
-struct Known {
-    lists: Mutex<Vec<Arc<List>>>,
-    /// Whether `lists` is non-empty. It is usually empty, and this flag saves taking the lock.
-    are_there: AtomicBool,
+struct Cache {
+    lists: Mutex<Vec<Arc<CacheEntry>>>,
+    /// Whether `lists` is non-empty. `lists` is usually empty, and checking this flag avoids taking the lock.
+    has_entries: AtomicBool,
 }
 
-struct List {
+struct CacheEntry {
     question: Question,
     used: Mutex<Instant>,
-    /// The cached response. The task that builds a response holds this lock.
+    /// The cached response. A task holds this lock while it builds a new response.
     latest: tokio::sync::Mutex<Option<Answer>>,
 }
 
-/// A serialized long response.
+/// A serialized large response.
 struct Answer {
-    /// A time no later than the call to the agent. The response is valid for every request that arrived earlier.
+    /// The time of the call to the agent, or an earlier time. The response is fresh enough for every request that
+    /// arrived before this time.
     asked: Instant,
     source: Source,
     status: StatusCode,
@@ -99,11 +106,13 @@ struct Answer {
     chunks: Vec<Bytes>,
 }
 
-/// Identifies the data from which a response was serialized, where that takes no significant memory.
+/// A cheap fingerprint of a cached response's data. Comparing fingerprints shows whether a new reply has the same
+/// content.
 enum Source {
     /// The agent's reply without its metadata. The reply shares its rows with the store.
     Rows(Response),
-    /// A hash of the keys and their modify indexes, and the index of the list, which also changes when a snapshot is restored.
+    /// Two values: a hash over the keys and their modify indexes, and the query's index. The query's index is included
+    /// because it also changes when a snapshot is restored.
     Entries(u64, Index),
     Unknown,
 }
@@ -136,17 +145,18 @@ impl Source {
 }
 
 /// The result of an attempt to build a response.
-enum Made {
-    /// The cached response is still valid, but needs this metadata.
+enum AttemptResult {
+    /// The cached response is still valid, but must be sent with this updated metadata.
     Same(Answer, ReadMeta),
     Long(Answer),
     Short(HttpResponse),
-    /// There is no memory for this many bytes. The reply is kept if the call cannot be repeated.
+    /// There is not enough memory for the response. The first field is the number of bytes needed. The second field
+    /// keeps the reply if the call cannot be repeated.
     NoRoom(usize, Option<Reply>),
 }
 
 impl Answer {
-    /// Returns an HTTP response for one client, which shares the cached chunks.
+    /// Builds an HTTP response for one client. The body shares the cached chunks instead of copying them.
     fn send(&self, client: &Client) -> HttpResponse {
         client.note_large_answer();
         let length: usize = self.chunks.iter().map(Bytes::len).sum();
@@ -160,26 +170,26 @@ impl Answer {
     }
 }
 
-impl Known {
-    fn lock(&self) -> MutexGuard<'_, Vec<Arc<List>>> {
+impl Cache {
+    fn lock(&self) -> MutexGuard<'_, Vec<Arc<CacheEntry>>> {
         self.lists.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn find(&self, question: &Question) -> Option<Arc<List>> {
-        if !self.are_there.load(Ordering::Relaxed) {
+    fn find(&self, question: &Question) -> Option<Arc<CacheEntry>> {
+        if !self.has_entries.load(Ordering::Relaxed) {
             return None;
         }
         self.lock().iter().find(|list| list.question == *question).cloned()
     }
 
-    fn remove(&self, list: &Arc<List>) {
+    fn remove(&self, list: &Arc<CacheEntry>) {
         let mut lists = self.lock();
         lists.retain(|other| !Arc::ptr_eq(other, list));
-        self.are_there.store(!lists.is_empty(), Ordering::Relaxed);
+        self.has_entries.store(!lists.is_empty(), Ordering::Relaxed);
     }
 }
 
-impl List {
+impl CacheEntry {
     fn new(question: Question) -> Arc<Self> {
         Arc::new(Self { question, used: Mutex::new(Instant::now()), latest: tokio::sync::Mutex::default() })
     }
@@ -189,17 +199,18 @@ impl List {
     }
 }
 
-impl Lists {
+impl Coalescer {
     pub(crate) fn new(call: Backend, memory: Memory) -> Self {
-        Self { call, memory, known: Arc::default(), held: Arc::new(Semaphore::new(MAX_HELD)) }
+        let held = Arc::new(Semaphore::new(MAX_HELD));
+        Self { call, memory, cache: Arc::default(), held, watchers: WatcherResponses::default() }
     }
 
-    /// Calls the agent and converts its reply to a response. The future for a long response is boxed, so that the futures of other requests
-    /// stay small.
+    /// Calls the agent and converts its reply to a response. The future for a large response is boxed, so that the
+    /// futures of other requests stay small.
     pub(crate) async fn answer(&self, mut question: Question, client: &Client) -> HttpResponse {
         let arrived = Instant::now();
         let call = if is_repeatable(&question.call) {
-            if self.known.are_there.load(Ordering::Relaxed)
+            if self.cache.has_entries.load(Ordering::Relaxed)
                 && let Some((list, headers)) = self.find_shared(&mut question)
             {
                 let mut response = Box::pin(self.answer_long(list, arrived, None, client)).await;
@@ -210,18 +221,20 @@ impl Lists {
         } else if matches!(question.call.request, Request::Cached(_)) {
             question.call.clone()
         } else {
-            // A write may be large and its response does not depend on the payload, so the call is moved instead of cloned.
+            // Move the call instead of cloning it. A write's payload may be large, and is not needed to build the
+            // response.
             let call = std::mem::replace(&mut question.call, Call::new(status::Request::Leader));
             question.call.datacenter.clone_from(&call.datacenter);
             call
         };
         let mut reply = (self.call)(call).await;
         let headers = question.unwrap_reply(&mut reply);
-        let mut response = match respond_at_once(&question, &reply) {
+        let mut response = match self.respond_inline(&mut question, &reply) {
             Some(response) => response,
             None => {
                 stop_blocking(&mut question.call);
-                let list = if is_repeatable(&question.call) { self.list_of(question) } else { List::new(question) };
+                let list =
+                    if is_repeatable(&question.call) { self.list_of(question) } else { CacheEntry::new(question) };
                 Box::pin(self.answer_long(list, arrived, Some(reply), client)).await
             }
         };
@@ -229,43 +242,55 @@ impl Lists {
         response
     }
 
-    /// Returns the cached list and the headers for a request, if the request can be coalesced without its own call to the agent.
-    fn find_shared(&self, question: &mut Question) -> Option<(Arc<List>, ReadHeaders)> {
-        let headers = question.fixed_headers().filter(|_| !blocks(&question.call))?;
+    /// Converts a reply on the current task. Returns `None` if the response is large.
+    fn respond_inline(&self, question: &mut Question, reply: &Reply) -> Option<HttpResponse> {
+        if !blocks(&question.call) {
+            return convert_short(question, reply).map(response::of);
+        }
         stop_blocking(&mut question.call);
-        Some((self.known.find(question)?, headers))
+        self.watchers.convert(question, reply).map(response::of)
     }
 
-    /// Returns the list for a request, and caches it unless the cache is full. The list is evicted after `KEPT` without use.
-    fn list_of(&self, question: Question) -> Arc<List> {
-        if let Some(list) = self.known.find(&question) {
+    /// Returns the cache entry and the response headers for a request. Returns `None` if the request cannot be
+    /// coalesced without first calling the agent.
+    fn find_shared(&self, question: &mut Question) -> Option<(Arc<CacheEntry>, ReadHeaders)> {
+        let headers = question.fixed_headers().filter(|_| !blocks(&question.call))?;
+        stop_blocking(&mut question.call);
+        Some((self.cache.find(question)?, headers))
+    }
+
+    /// Returns the cache entry for a request, creating one if necessary. A new entry is not cached if the cache is
+    /// full. An entry is evicted once it has been idle for `CACHE_TTL`.
+    fn list_of(&self, question: Question) -> Arc<CacheEntry> {
+        if let Some(list) = self.cache.find(&question) {
             return list;
         }
-        let list = List::new(question);
-        let mut lists = self.known.lock();
-        if lists.len() >= MAX_KNOWN {
+        let list = CacheEntry::new(question);
+        let mut lists = self.cache.lock();
+        if lists.len() >= MAX_CACHED {
             return list;
         }
         lists.push(Arc::clone(&list));
-        self.known.are_there.store(true, Ordering::Relaxed);
+        self.cache.has_entries.store(true, Ordering::Relaxed);
         drop(lists);
-        let (known, unused) = (Arc::clone(&self.known), Arc::clone(&list));
+        let (cache, unused) = (Arc::clone(&self.cache), Arc::clone(&list));
         tokio::spawn(async move {
             loop {
-                sleep(KEPT).await;
-                let is_unused = unused.used().elapsed() >= KEPT;
+                sleep(CACHE_TTL).await;
+                let is_unused = unused.used().elapsed() >= CACHE_TTL;
                 if is_unused && unused.latest.try_lock().is_ok() {
-                    return known.remove(&unused);
+                    return cache.remove(&unused);
                 }
             }
         });
         list
     }
 
-    /// Returns the long response to a request that was received at `arrived`. `reply` is the agent's reply, if there already is one.
+    /// Returns the large response to a request. `arrived` is the time at which the request was received. `reply` is the
+    /// agent's reply, if it is already available.
     async fn answer_long(
         &self,
-        list: Arc<List>,
+        list: Arc<CacheEntry>,
         arrived: Instant,
         mut reply: Option<Reply>,
         client: &Client,
@@ -314,16 +339,16 @@ impl Lists {
             };
             *list.used() = Instant::now();
             match made {
-                Made::Same(answer, meta) => {
+                AttemptResult::Same(answer, meta) => {
                     let mut response = latest.insert(answer).send(client);
                     response::set_meta(&mut response, &meta);
                     return response;
                 }
-                Made::Long(answer) => return latest.insert(answer).send(client),
-                Made::Short(response) => return response,
-                Made::NoRoom(length, kept) => {
+                AttemptResult::Long(answer) => return latest.insert(answer).send(client),
+                AttemptResult::Short(response) => return response,
+                AttemptResult::NoRoom(length, kept) => {
                     reply = kept;
-                    self.forget_unused();
+                    self.evict_unused();
                     let Some(room) = self.memory.reserve(length, deadline).await else { return busy() };
                     reserved = Some(room);
                 }
@@ -333,8 +358,8 @@ impl Lists {
     }
 
     /// Frees memory by dropping the cached responses that are not locked.
-    fn forget_unused(&self) {
-        for list in &*self.known.lock() {
+    fn evict_unused(&self) {
+        for list in &*self.cache.lock() {
             if let Ok(mut latest) = list.latest.try_lock() {
                 *latest = None;
             }
@@ -342,18 +367,9 @@ impl Lists {
     }
 }
 
-/// Converts a reply on the current task. Returns `None` if the response is long.
-fn respond_at_once(question: &Question, reply: &Reply) -> Option<HttpResponse> {
-    if reply.as_ref().is_ok_and(Response::is_long) {
-        return None;
-    }
-    let response = question.convert(reply, Room::OneChunk);
-    response.extensions().get::<LongBody>().is_none().then(|| response::of(response))
-}
-
-/// One attempt to build a long response.
+/// One attempt to build a large response.
 struct Attempt {
-    list: Arc<List>,
+    list: Arc<CacheEntry>,
     asked: Instant,
     reply: Reply,
     /// The previously cached response.
@@ -362,14 +378,14 @@ struct Attempt {
 }
 
 impl Attempt {
-    fn make(self, memory: &Memory, reserved: Option<OwnedSemaphorePermit>) -> Made {
+    fn make(self, memory: &Memory, reserved: Option<OwnedSemaphorePermit>) -> AttemptResult {
         let Self { list, asked, mut reply, before, held } = self;
         let take_meta = |reply: &mut Reply| reply.as_mut().ok().and_then(Response::meta_mut).map(std::mem::take);
         let meta = take_meta(&mut reply);
         if let (Some(before), Some(meta), Ok(value)) = (before, meta, &reply)
             && before.source.is(value, meta)
         {
-            return Made::Same(Answer { asked: asked.max(before.asked), ..before }, meta);
+            return AttemptResult::Same(Answer { asked: asked.max(before.asked), ..before }, meta);
         }
         if let (Ok(response), Some(meta)) = (&mut reply, meta) {
             *response.meta_mut().expect("the response has a metadata field, because `meta` was taken from it above") =
@@ -378,16 +394,16 @@ impl Attempt {
         let room = memory.room(reserved);
         let mut response = list.question.convert(&reply, Room::Shared(&room));
         let made = match response.extensions_mut().remove::<LongBody>() {
-            None => Made::Short(response::of(response)),
+            None => AttemptResult::Short(response::of(response)),
             Some(LongBody::NoRoom(length)) => {
                 let kept = (!is_repeatable(&list.question.call)).then_some(reply);
-                Made::NoRoom(length.unwrap_or_default(), kept)
+                AttemptResult::NoRoom(length.unwrap_or_default(), kept)
             }
             Some(LongBody::Written(chunks)) => {
                 take_meta(&mut reply);
                 let source = reply.map_or(Source::Unknown, |response| Source::of(response, meta));
                 let (parts, _) = response.into_parts();
-                Made::Long(Answer { asked, source, status: parts.status, headers: parts.headers, chunks })
+                AttemptResult::Long(Answer { asked, source, status: parts.status, headers: parts.headers, chunks })
             }
         };
         drop(held);
@@ -408,9 +424,10 @@ mod tests {
     use super::*;
     use crate::backend::backend;
 
-    /// A fake agent that returns a long list of nodes and counts its calls. It replies only while `may_answer` has a permit.
+    /// A fake agent that returns a long list of nodes and counts its calls. The agent replies only while `may_answer`
+    /// has a permit.
     struct Agent {
-        lists: Lists,
+        lists: Coalescer,
         memory: Memory,
         asked: Arc<AtomicUsize>,
         may_answer: Arc<Semaphore>,
@@ -430,7 +447,7 @@ mod tests {
             }
         });
         let memory = Memory::new();
-        Agent { lists: Lists::new(call, memory.clone()), memory, asked, may_answer }
+        Agent { lists: Coalescer::new(call, memory.clone()), memory, asked, may_answer }
     }
 
     fn question(index: u64) -> Question {
@@ -451,7 +468,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn equal_questions_share_one_answer() {
+    async fn identical_requests_share_one_response() {
         let agent = agent();
         let unread = agent.lists.answer(question(0), &client()).await;
         let free = agent.memory.free_for_answers();
@@ -477,19 +494,19 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn answer_is_forgotten_after_its_last_use() {
+    async fn cached_response_is_evicted_after_its_last_use() {
         let agent = agent();
         let all = agent.memory.free_for_answers();
         let response = agent.lists.answer(question(3), &client()).await;
         assert!(agent.memory.free_for_answers() < all);
         drop(response);
-        while agent.memory.free_for_answers() < all || agent.lists.known.are_there.load(Ordering::Relaxed) {
-            sleep(KEPT).await;
+        while agent.memory.free_for_answers() < all || agent.lists.cache.has_entries.load(Ordering::Relaxed) {
+            sleep(CACHE_TTL).await;
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn without_memory_clients_wait_and_are_refused() {
+    async fn request_fails_with_503_if_memory_stays_exhausted() {
         let agent = agent();
         let all = agent.memory.reserve(usize::MAX, Instant::now() + WAIT).await.unwrap();
         assert_eq!(agent.lists.answer(question(0), &client()).await.status(), 503);

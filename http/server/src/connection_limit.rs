@@ -1,4 +1,5 @@
-//! Connection limits, in total and per client address. Connections over a limit are rejected with status 429 and counted in the log.
+//! Limits HTTP connections, in total and per client address. Connections over a limit are rejected with status 429 and
+//! logged.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -20,19 +21,20 @@ use crate::options::Options;
 /// How long new connections wait for a slot before they are rejected. Short-lived connections free a slot within this time.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The maximum number of rejected connections on which the server waits for the request, so that the client sees the response. Further
-/// plain TCP clients get the response immediately and may miss it. Other connections are just closed.
-const REFUSED_AT_ONCE: usize = 16;
+/// The maximum number of concurrent graceful rejections. In a graceful rejection, the server reads the request before
+/// responding, which ensures that the client sees the response. Beyond this limit, a plain TCP client gets the response
+/// immediately and may miss it. Any other kind of connection is simply closed.
+const MAX_PENDING_REJECTIONS: usize = 16;
 
-/// The time that a rejected client has to send its request and read the response.
+/// The timeout for a rejected client. The client must send its request and read the response within this time.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The connection slots of all listeners. Clones share the slots.
 #[derive(Clone)]
-pub(crate) struct Room {
+pub(crate) struct ConnectionSlots {
     limit: usize,
     places: Arc<Semaphore>,
-    /// The number of slots that are kept free because a reload has lowered the limit.
+    /// The number of slots that must stay unused because a configuration reload has lowered the limit.
     withheld: Arc<AtomicUsize>,
     addresses: Addresses,
     per_address: AddressLimit,
@@ -40,12 +42,12 @@ pub(crate) struct Room {
     is_full: Arc<AtomicBool>,
     refused: Arc<Semaphore>,
     /// The number of rejected connections.
-    turned_away: Arc<AtomicU64>,
+    rejected_count: Arc<AtomicU64>,
 }
 
 /// A handle to the live connection counts of a server.
 #[derive(Clone)]
-pub struct Connections(pub(crate) Room);
+pub struct Connections(pub(crate) ConnectionSlots);
 
 impl Connections {
     /// Returns the number of open connections.
@@ -60,7 +62,7 @@ impl Connections {
         self.0.limit
     }
 
-    /// Changes the limits for new connections: in total, and from one address. The total cannot exceed the
+    /// Changes the total limit and the per-address limit for new connections. The total cannot exceed the
     /// [`limit`](Self::limit) with which the server started.
     pub fn set_limits(&self, total: usize, per_client: Option<usize>) {
         self.0.withheld.store(self.0.limit.saturating_sub(total), Ordering::Relaxed);
@@ -70,7 +72,7 @@ impl Connections {
     /// Returns the number of connections rejected since the server started.
     #[must_use]
     pub fn refused(&self) -> u64 {
-        self.0.turned_away.load(Ordering::Relaxed)
+        self.0.rejected_count.load(Ordering::Relaxed)
     }
 }
 
@@ -89,9 +91,9 @@ pub(crate) struct Place {
 /// The reason why a connection is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Full {
-    /// The total limit, which has this value, is reached.
+    /// The total limit has been reached. The value is that limit.
     All(usize),
-    /// The limit for the client's address, which has this value, is reached.
+    /// The per-address limit has been reached. The value is that limit.
     Address(usize),
 }
 
@@ -122,7 +124,7 @@ impl Full {
     }
 }
 
-impl Room {
+impl ConnectionSlots {
     pub(crate) fn new(options: &Options) -> Self {
         let limit = options.max_connections;
         Self {
@@ -132,13 +134,14 @@ impl Room {
             addresses: Addresses::new(limit, None),
             per_address: AddressLimit::new(options.max_connections_per_client),
             is_full: Arc::default(),
-            refused: Arc::new(Semaphore::new(REFUSED_AT_ONCE)),
-            turned_away: Arc::default(),
+            refused: Arc::new(Semaphore::new(MAX_PENDING_REJECTIONS)),
+            rejected_count: Arc::default(),
         }
     }
 
-    /// Waits for a free slot, which [`enter`](Self::enter) then takes. After one wait has timed out, this returns immediately until a slot
-    /// is taken again, so that further clients are rejected instead of left waiting.
+    /// Waits for a free slot, which [`enter`](Self::enter) can then take. After a wait has timed out, later calls
+    /// return immediately, so that further clients are rejected without delay. Calls start to wait again once a
+    /// connection has obtained a slot.
     pub(crate) async fn wait(&self) {
         if self.places.available_permits() > 0 || self.is_full.load(Ordering::Relaxed) {
             return;
@@ -163,15 +166,16 @@ impl Room {
         Ok(Place { _place: place, _of_address: of_address })
     }
 
-    /// Returns a task that sends the 429 response and closes the connection. If too many such tasks are running, closes the connection and
-    /// returns `None`; on plain TCP it first attempts a non-blocking write of the response.
+    /// Returns a future that sends the 429 response and closes the connection. If too many rejections are in progress,
+    /// closes the connection immediately and returns `None`. In that case, a plain TCP client gets the response through
+    /// a best-effort, non-blocking write.
     pub(crate) fn refuse(
         &self,
         stream: Accepted,
         handshake: Option<Handshake>,
         why: Full,
     ) -> Option<impl Future<Output = ()> + Send + use<>> {
-        self.turned_away.fetch_add(1, Ordering::Relaxed);
+        self.rejected_count.fetch_add(1, Ordering::Relaxed);
         let response = why.response();
         let Ok(permit) = Arc::clone(&self.refused).try_acquire_owned() else {
             if let (Either::Left(stream), None) = (&stream, &handshake) {
@@ -182,15 +186,15 @@ impl Room {
             return None;
         };
         Some(async move {
-            // The connection is closed in any case.
-            let _ = timeout(REFUSAL_TIMEOUT, tell(stream, handshake, &response)).await;
+            // The connection is closed whether or not the response could be sent.
+            let _ = timeout(REFUSAL_TIMEOUT, send_rejection(stream, handshake, &response)).await;
             drop(permit);
         })
     }
 }
 
 /// Responds to a client's first request, then discards its input until the client closes the connection.
-async fn tell(stream: Accepted, handshake: Option<Handshake>, response: &str) -> std::io::Result<()> {
+async fn send_rejection(stream: Accepted, handshake: Option<Handshake>, response: &str) -> std::io::Result<()> {
     let mut stream: BoxedStream = match stream {
         Either::Left(stream) => Box::new(stream),
         Either::Right(stream) => stream,
@@ -208,19 +212,19 @@ async fn tell(stream: Accepted, handshake: Option<Handshake>, response: &str) ->
     Ok(())
 }
 
-/// The rate-limited log of one listener's rejected connections.
+/// A rate-limited log of the connections that one listener has rejected.
 #[derive(Default)]
 pub(crate) struct Refusals(Repeated<Instant>);
 
 impl Refusals {
-    /// Logs a rejected connection, or only counts it if another one was logged recently.
+    /// Logs a rejected connection. If another rejection was logged recently, only counts this one.
     pub(crate) fn note(&mut self, client: &Client, why: Full) {
         if self.0.note(Instant::now()) {
             warn!("http: refused a connection from {client} with status 429: {why}");
         }
     }
 
-    /// Periodically logs the number of rejections that were only counted. Never returns, and is cancel safe.
+    /// Periodically logs the number of rejections that were not logged individually. Never returns, and is cancel safe.
     pub(crate) async fn report(&mut self) -> ! {
         loop {
             match self.0.due() {

@@ -1,4 +1,5 @@
-//! One request that the server handles itself, and the parts of the server that it may use.
+//! The context for the endpoints that the HTTP server handles itself. Requests for these endpoints are not forwarded to
+//! the agent.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -16,12 +17,12 @@ use crate::request_body::{self, Announced, Body};
 use crate::response::HttpResponse;
 use crate::revocation;
 
-/// The parts of the server that all requests share.
+/// The server state shared by all requests.
 pub(crate) struct Context {
     pub(crate) call: Backend,
     pub(crate) hooks: Hooks,
     pub(crate) memory: Memory,
-    /// The limits of a body that is not a transaction.
+    /// The default limits for request bodies. KV values and transactions have separate limits.
     pub(crate) limits: request_body::Limits,
     pub(crate) has_acl: bool,
 }
@@ -34,12 +35,12 @@ pub(crate) struct Exchange<'e> {
     pub(crate) client: &'e Arc<Client>,
     pub(crate) announced: Announced,
     pub(crate) body: Body<'e>,
-    /// The memory that the body takes.
+    /// The memory charged to the request body.
     pub(crate) memory: &'e Share,
 }
 
 impl Exchange<'_> {
-    /// Returns a call with the client's token and datacenter.
+    /// Builds a call with the token and datacenter from the client's request.
     pub(crate) fn call(&self, request: impl Into<api::Request>) -> Call {
         self.params.call(request, self.header_token)
     }
@@ -49,7 +50,8 @@ impl Exchange<'_> {
         self.params.token(self.header_token).map(Cow::into_owned)
     }
 
-    /// Fails unless the client's token has a permission. Without access control, the agent is not asked.
+    /// Fails unless the client's token has `permission`. Succeeds without calling the agent if access control is
+    /// disabled.
     pub(crate) async fn authorize(&mut self, permission: Permission) -> Result<(), api::Error> {
         if !self.context.has_acl {
             return Ok(());
@@ -61,12 +63,12 @@ impl Exchange<'_> {
         }
     }
 
-    /// Returns a future that completes once the client's token has lost a permission.
+    /// Returns a future that completes if the client's token loses `permission`.
     pub(crate) fn revoked(&self, permission: Permission) -> impl Future<Output = api::Error> + Send + use<> {
         revocation::revoked(self.context.has_acl.then(|| Arc::clone(&self.context.call)), self.token(), permission)
     }
 
-    /// Reads the whole body.
+    /// Reads the whole request body.
     pub(crate) async fn read_body(&mut self) -> Result<Bytes, HttpResponse> {
         request_body::read(self.body.as_mut(), self.announced, self.context.limits, self.memory).await
     }

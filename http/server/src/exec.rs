@@ -14,11 +14,14 @@ use lictor_core::exec::coordinator::{Answer, Coordinator, CoordinatorEvent, Outc
 use lictor_core::time::Instant;
 use tokio::time::Instant as Clock;
 
-/// The timeout for reporting the last events of an interrupted job, whose client may have stopped reading.
+/// The timeout for reporting the last events of an interrupted job. The job's client may have stopped reading.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs a job to completion. `ask` handles each request; its future is dropped once the response is not needed. `report` receives the
-/// events one at a time; a slow `report` does not block the coordinator. When `interrupted` completes, the job is cancelled and cleaned up.
+/// Runs a job to completion and returns its outcome.
+///
+/// - `ask` performs each request. Its future is dropped once the response is no longer needed.
+/// - `report` receives the events one at a time. A slow `report` does not block the coordinator.
+/// - When `interrupted` completes, the job is cancelled and cleaned up.
 pub async fn drive<F, Answering, G, Reporting>(
     mut coordinator: Coordinator,
     ask: F,
@@ -35,8 +38,8 @@ where
     let now = || Instant::from_nanos(u64::try_from(clock.elapsed().as_nanos()).unwrap_or(u64::MAX));
     let mut requests = FuturesUnordered::new();
     let mut handles: Vec<(RequestId, AbortHandle)> = Vec::new();
-    // The report in progress and the queued ones. The queue stays short: the coordinator requests no more output until it is
-    // empty.
+    // The event that is being reported, and the events queued behind it. The queue stays short, because the coordinator
+    // requests more output only when the queue is empty.
     let (mut reporting, mut queue) = (None, VecDeque::new());
     let mut interrupted = pin!(interrupted);
     let mut is_interrupted = false;
@@ -183,10 +186,10 @@ mod tests {
         }
     }
 
-    /// A client that does not read (a paused terminal, a pipe without a reader) does not lose its session, and can
-    /// interrupt the job without delay.
+    /// A client may stop reading, for example because its terminal is paused or its pipe has no reader. Such a client
+    /// keeps its session and can still interrupt the job promptly.
     #[tokio::test(start_paused = true)]
-    async fn job_continues_while_nobody_reads() {
+    async fn job_continues_while_the_client_is_not_reading() {
         let cluster = Cluster { renewed: Cell::new(0), destroyed: Cell::new(false) };
         let coordinator = Coordinator::new(CommandSpec::Command("x".to_owned()), Options::default()).unwrap();
         let events = RefCell::new(Vec::new());

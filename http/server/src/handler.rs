@@ -1,4 +1,5 @@
-//! Handles each request: has [`lictor_api`] translate it, reads its body on demand, calls the agent and logs the result.
+//! Handles each HTTP request: translates it with [`lictor_api`], reads its body if needed, calls the agent and logs the
+//! result.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -10,7 +11,6 @@ use bytes::{Buf, Bytes};
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt as _};
 use hyper::body::Incoming;
-use hyper::service::{Service, service_fn};
 use lictor_api::{Api, ChangeStream, Head, Parsed, Peer, Question, Route, Unparsed};
 use lictor_core::api::Error;
 use tracing::warn;
@@ -22,78 +22,49 @@ use warp::http::{HeaderName, HeaderValue, Method, Request, StatusCode};
 use crate::audit::{self, Auditor};
 use crate::backend::Backend;
 use crate::client::Client;
-use crate::coalesce::Lists;
+use crate::coalesce::Coalescer;
 use crate::endpoints::{Endpoints, changes};
 use crate::exchange::{Context, Exchange};
 use crate::hooks::Hooks;
 use crate::memory::{Memory, Share};
 use crate::options::Options;
-use crate::remarks::Remarks;
 use crate::request_body::{self, Announced, Body};
 use crate::request_log::{Logged, RequestLog};
 use crate::response::{self, HttpResponse, Refusal};
 use crate::served::Served;
 use crate::ui::{self, Ui, Visit};
+use crate::warnings::Remarks;
 
-/// The maximum size of a body that is neither a key's value, a transaction nor a snapshot.
+/// The maximum size of a request body. KV values, transactions and snapshots have separate limits.
 const BODY_BYTES: usize = 512 << 10;
 
-/// A request without its body. It travels in the request's extensions, because warp would move a filter's values at every
-/// step of the chain.
+/// A request without its body.
 struct Arrival {
     head: Head,
     announced: Announced,
     client: Arc<Client>,
-    /// The memory that the body takes.
+    /// The memory charged to the request body.
     memory: Share,
 }
 
-/// The handler of all requests.
-struct Handler {
+/// The state for handling requests, shared by all connections.
+pub(crate) struct Handler {
     api: Api,
     context: Context,
-    lists: Lists,
+    lists: Coalescer,
     endpoints: Endpoints,
     /// The number of requests that were refused with status 403.
     refused: Arc<AtomicU64>,
-    /// The limits of a key's value.
+    /// The limits for a request body that holds a key's value.
     value_limits: request_body::Limits,
-    /// The limits of a transaction's body.
+    /// The limits for a request body that holds a transaction.
     txn_limits: request_body::Limits,
-    /// The headers that every response has.
+    /// The headers that are added to every response.
     headers: Vec<(HeaderName, HeaderValue)>,
     remarks: Remarks,
     log: RequestLog,
     ui: Option<Ui>,
     auditor: Option<Arc<Auditor>>,
-}
-
-/// Returns the service that handles every request through `call`.
-pub(crate) fn service(
-    call: Backend,
-    options: &Options,
-    hooks: Hooks,
-    refused: Arc<AtomicU64>,
-) -> impl Service<Request<Incoming>, Response = HttpResponse, Error = Infallible, Future: Send> + Clone + Send + 'static
-{
-    let handler = Arc::new(Handler::new(call, options, hooks, refused));
-    let serving = Arc::clone(&handler);
-    let filter = warp::ext::get::<Arc<Arrival>>().and(warp::body::stream()).then(move |arrival: Arc<Arrival>, body| {
-        let handler = Arc::clone(&serving);
-        // The future is large, and would be moved at every step of the chain.
-        Box::pin(async move { handler.serve(&arrival, body).await })
-    });
-    let warp = warp::service(filter);
-    service_fn(move |request: Request<Incoming>| {
-        let (mut parts, body) = request.into_parts();
-        // Reusing the map that holds the client saves an allocation.
-        let mut extensions = std::mem::take(&mut parts.extensions);
-        let client = extensions.remove::<Arc<Client>>().expect("the server adds a `Client` extension to every request");
-        extensions.insert(Arc::new(handler.arrival(parts, client)));
-        let mut request = Request::new(body);
-        *request.extensions_mut() = extensions;
-        tower_service::Service::call(&mut warp.clone(), request)
-    })
 }
 
 fn api_options(options: &Options, hooks: &Hooks) -> lictor_api::Options {
@@ -111,7 +82,7 @@ fn api_options(options: &Options, hooks: &Hooks) -> lictor_api::Options {
 }
 
 impl Handler {
-    fn new(call: Backend, options: &Options, hooks: Hooks, refused: Arc<AtomicU64>) -> Self {
+    pub(crate) fn new(call: Backend, options: &Options, hooks: Hooks, refused: Arc<AtomicU64>) -> Self {
         let limits = request_body::Limits { bytes: BODY_BYTES, stall: options.body_stall };
         let memory = Memory::new();
         let headers = options.response_headers.iter().filter_map(|(name, value)| {
@@ -129,7 +100,7 @@ impl Handler {
         Self {
             auditor,
             api: Api::new(api_options(options, &hooks)),
-            lists: Lists::new(api_call, memory.clone()),
+            lists: Coalescer::new(api_call, memory.clone()),
             ui: Ui::new(&ui_call, &memory, options),
             context: Context { call, hooks, memory, limits, has_acl: options.acl_datacenter.is_some() },
             endpoints: Endpoints::new(options),
@@ -142,6 +113,24 @@ impl Handler {
         }
     }
 
+    /// Handles a request from `client`, and returns the response.
+    pub(crate) fn call(
+        self: &Arc<Self>,
+        request: Request<Incoming>,
+        client: &Arc<Client>,
+    ) -> impl Future<Output = Result<HttpResponse, Infallible>> + Send + use<> {
+        // The filter captures the head. Extracting the head with warp's filters would copy the headers and the URI.
+        let (parts, body) = request.into_parts();
+        let (handler, arrival) = (Arc::clone(self), self.arrival(parts, Arc::clone(client)));
+        let captured = Arc::new((handler, arrival));
+        let filter = warp::body::stream().then(move |body| {
+            let captured = Arc::clone(&captured);
+            // Box the future because it is large and warp would move it at every step of the filter chain.
+            Box::pin(async move { captured.0.serve(&captured.1, body).await })
+        });
+        tower_service::Service::call(&mut warp::service(filter), Request::new(body))
+    }
+
     fn arrival(&self, parts: Parts, client: Arc<Client>) -> Arrival {
         let text = |name: &HeaderName| parts.headers.get(name).and_then(|value| value.to_str().ok());
         let announced = Announced {
@@ -152,7 +141,7 @@ impl Handler {
         Arrival { head, announced, client, memory: self.context.memory.share() }
     }
 
-    /// Handles a request, logs it without tokens, and reads what is left of its body.
+    /// Handles a request, logs it with tokens redacted, and drains any unread part of its body.
     async fn serve<S, B>(&self, arrival: &Arrival, body: S) -> HttpResponse
     where
         S: Stream<Item = Result<B, warp::Error>> + Send,
@@ -179,7 +168,8 @@ impl Handler {
         request_body::finish(body, arrival.announced, response).await
     }
 
-    /// Handles a request and records it. The future is boxed, so that it does not enlarge that of a server without an audit log.
+    /// Handles a request and records it in the audit log. The future is boxed so that it does not enlarge the `serve`
+    /// future when auditing is disabled.
     fn handle_audited<'r>(
         &'r self,
         auditor: &'r Arc<Auditor>,
@@ -190,7 +180,7 @@ impl Handler {
         Box::pin(auditor.record(&arrival.head, &arrival.client, Box::pin(self.handle(arrival, body, found))))
     }
 
-    /// Parses and answers a request. Stores its route in `found`.
+    /// Parses and answers a request, and stores the matched route in `found`.
     async fn handle(
         &self,
         arrival: &Arrival,
@@ -199,7 +189,7 @@ impl Handler {
     ) -> Result<HttpResponse, HttpResponse> {
         let Arrival { head, announced, client, memory } = arrival;
         let path = self.api.path(head).map_err(|response| response::of(*response))?;
-        if let Some(ui) = self.ui.as_ref().filter(|_| ui::is_meant(&path, &head.headers)) {
+        if let Some(ui) = self.ui.as_ref().filter(|_| ui::is_ui_request(&path, &head.headers)) {
             return Box::pin(visit(ui, arrival, &path, body)).await;
         }
         let routed = self.api.route(head, &path).map_err(|response| response::of(*response))?;
@@ -254,13 +244,13 @@ impl Handler {
         Ok(self.lists.answer(question, client).await)
     }
 
-    /// Compiles a filter expression on a thread for long tasks.
+    /// Validates the request's filter expression by compiling it on a blocking thread.
     async fn validate(&self, question: Question) -> Result<(), HttpResponse> {
         self.context.memory.convert(move || question.validate()).await?.map_err(Refusal::into_response)
     }
 }
 
-/// Has the web UI answer a request for a decoded path.
+/// Passes a request to the web UI. `path` is the percent-decoded request path.
 async fn visit(ui: &Ui, arrival: &Arrival, path: &[u8], body: Body<'_>) -> Result<HttpResponse, HttpResponse> {
     let Arrival { head, announced, client, memory } = arrival;
     let Head { method, headers, token, .. } = head;

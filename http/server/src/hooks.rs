@@ -13,9 +13,9 @@ use tracing::Level;
 use crate::audit::AuditSink;
 use crate::served::{MetricsBody, MetricsFormat, Served};
 
-/// A running reload. It returns the changed settings that need a restart.
+/// A future that reloads the configuration. It returns the changed settings that take effect only after a restart.
 pub(crate) type Reloading = Pin<Box<dyn Future<Output = Result<Vec<String>, String>> + Send>>;
-/// Stream of log lines.
+/// A stream of log lines.
 pub(crate) type Lines = Pin<Box<dyn Stream<Item = Bytes> + Send>>;
 /// A future that collects metrics. It returns `None` if the agent stops first.
 pub(crate) type Gathering = Pin<Box<dyn Future<Output = Option<MetricsBody>> + Send>>;
@@ -26,7 +26,7 @@ type Count = dyn Fn(&Served) + Send + Sync;
 type DebugConfig = dyn Fn() -> Map<String, Value> + Send + Sync;
 type Monitor = dyn Fn(Level) -> Lines + Send + Sync;
 
-/// Callbacks into the host process. A request that needs an unset hook is rejected.
+/// Callbacks into the host process. A request is rejected if the hook that it needs is not set.
 #[derive(Clone, Default)]
 pub struct Hooks {
     reload: Option<Arc<Reload>>,
@@ -40,8 +40,8 @@ pub struct Hooks {
 }
 
 impl Hooks {
-    /// Sets the function that reloads the configuration files for `/v1/agent/reload`. The client receives its error as text. A reload runs
-    /// to completion even if the client disconnects.
+    /// Sets the function that reloads the configuration files for `/v1/agent/reload`. If the function fails, its error
+    /// is sent to the client as text. A reload runs to completion even if the client disconnects.
     #[must_use]
     pub fn on_reload<F, Fut>(self, reload: F) -> Self
     where
@@ -51,8 +51,8 @@ impl Hooks {
         self.on_reload_with_report(move || reload().map_ok(|()| Vec::new()))
     }
 
-    /// Like [`on_reload`](Self::on_reload), for a function that returns the changed settings that need a restart. The client
-    /// receives them as `{"RestartRequired": [...]}`.
+    /// Sets the reload function, like [`on_reload`](Self::on_reload). Here the reload function also returns the changed
+    /// settings that need a restart. The client receives these settings as `{"RestartRequired": [...]}`.
     #[must_use]
     pub fn on_reload_with_report<F, Fut>(mut self, reload: F) -> Self
     where
@@ -63,9 +63,9 @@ impl Hooks {
         self
     }
 
-    /// Sets the function that streams log lines at or above a level to `/v1/agent/monitor`. Each chunk is sent unchanged, so a line must
-    /// include its newline. The stream is dropped when the client disconnects. If the client is slow, the stream should drop lines rather
-    /// than buffer many.
+    /// Sets the function that streams log lines for `/v1/agent/monitor`. The function receives the minimum log level.
+    /// Each chunk is sent unchanged, so a line must include its newline. The stream is dropped when the client
+    /// disconnects. If the client is slow, the stream should drop lines instead of buffering many of them.
     #[must_use]
     pub fn on_monitor<F, S>(mut self, monitor: F) -> Self
     where
@@ -98,13 +98,14 @@ impl Hooks {
         Self { count: Some(Arc::new(count)), ..self }
     }
 
-    /// Sets the function that returns additional keys for `DebugConfig` in `/v1/agent/self`: settings that only the process knows.
+    /// Sets a callback that adds keys to the `DebugConfig` section of `/v1/agent/self`. Use it for settings that only
+    /// the host process knows.
     #[must_use]
     pub fn on_debug_config(self, keys: impl Fn() -> Map<String, Value> + Send + Sync + 'static) -> Self {
         Self { debug_config: Some(Arc::new(keys)), ..self }
     }
 
-    /// Sets the function that returns additional sections for `Stats` in `/v1/agent/self`.
+    /// Sets a callback that adds sections to `Stats` in `/v1/agent/self`.
     #[must_use]
     pub fn on_statistics(self, sections: impl Fn() -> Map<String, Value> + Send + Sync + 'static) -> Self {
         Self { statistics: Some(Arc::new(sections)), ..self }
@@ -137,7 +138,8 @@ impl Hooks {
 }
 
 impl lictor_api::Process for Hooks {
-    /// Returns runtime statistics under the keys that Consul uses for Go's runtime. Tokio tasks are reported as goroutines.
+    /// Returns statistics about the tokio runtime. They use the same keys as Consul's statistics about the Go runtime,
+    /// so tasks are reported as goroutines.
     fn runtime(&self) -> Value {
         let tasks = tokio::runtime::Handle::try_current().map_or(0, |handle| handle.metrics().num_alive_tasks());
         let threads = tokio::runtime::Handle::try_current().map_or(0, |handle| handle.metrics().num_workers());

@@ -1,25 +1,25 @@
 //! Lictor's HTTP server: connections, limits, streaming and the web UI. [`lictor_api`] translates its requests and responses.
 //!
-//! The server knows nothing of the sockets between agents, of disks or of raft. Its owner provides listeners and one async
-//! function from a [`Call`](lictor_core::api::Call) to its [`Reply`](lictor_core::api::Reply). When a client disconnects before it
-//! has its response, the future of that function is dropped, which cancels the call.
+//! The server is independent of peer connections, disks and raft. The host process provides the listeners and one async
+//! function that maps a [`Call`](lictor_core::api::Call) to its [`Reply`](lictor_core::api::Reply). If a client
+//! disconnects before the response is ready, the server cancels the call by dropping the function's future.
 //!
-//! Each module uses only those below it in this table.
+//! Each module depends only on the modules below it in this table.
 //!
 //! | module | subject |
 //! |---|---|
 //! | [`server`], `connection_limit`, [`listener`] | accepting, limiting and serving connections |
-//! | `handler` | **start here**: one request, from its head to its response |
+//! | `handler` | **start here**: handling one request, from its headers to its response |
 //! | `ui` | the web UI |
-//! | `endpoints`, `exchange` | snapshots, jobs, logs and metrics, which need a stream, a file or the process |
-//! | [`exec`] | the driver of remote execution, which the command line shares |
-//! | `coalesce` | long responses, which are converted once for all clients that ask the same |
-//! | `request_body`, `memory` | request bodies, and the memory limits over all connections |
-//! | `request_log`, `unknown_tokens`, `remarks` | log lines about requests |
-//! | `revocation` | the end of a stream whose token loses its permission |
-//! | `hooks`, `served`, `backend`, `options` | the interface to the process and the agent |
-//! | `audit` | the records of the audit log |
-//! | `client`, `request_line`, `response` | the stream of one client, and responses in warp's body type |
+//! | `endpoints`, `exchange` | endpoints that need a stream, a file or the host process: snapshots, jobs, logs and metrics |
+//! | [`exec`] | the driver for remote execution, which the CLI also uses |
+//! | `coalesce` | serializing a large response once for all clients that sent the same request |
+//! | `request_body`, `memory` | request bodies, and the memory limits across all connections |
+//! | `request_log`, `unknown_tokens`, `warnings` | logging about requests |
+//! | `revocation` | closing a stream when its token loses the required permission |
+//! | `hooks`, `served`, `backend`, `options` | the interface to the host process and the agent |
+//! | `audit` | writing audit log records |
+//! | `client`, `request_line`, `response` | per-connection I/O, and responses in warp's body type |
 
 mod audit;
 mod backend;
@@ -30,11 +30,11 @@ mod endpoints;
 mod exchange;
 pub mod exec;
 mod handler;
+mod header_timer;
 mod hooks;
 pub mod listener;
 mod memory;
 mod options;
-mod remarks;
 mod request_body;
 mod request_line;
 mod request_log;
@@ -44,11 +44,13 @@ mod served;
 pub mod server;
 mod ui;
 mod unknown_tokens;
+mod warnings;
+mod watchers;
 
 pub use audit::AuditSink;
 pub use connection_limit::Connections;
 pub use hooks::Hooks;
-// These items were released under this crate's name.
+// These items are re-exported for compatibility, because earlier releases exposed them from this crate.
 pub use lictor_api::{TlsSettings, definition, go_json as parse, kv_export, path, reference};
 pub use lictor_archive as archive;
 pub use lictor_core::spelling;

@@ -31,16 +31,18 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 /// A type-erased stream.
 pub type BoxedStream = Box<dyn Stream>;
 
-/// A function that runs at the start of each connection. It must enforce its own timeout.
+/// A function that performs a handshake, such as TLS, at the start of each connection. The function must enforce its
+/// own timeout.
 pub type Handshake = Arc<dyn Fn(BoxedStream) -> Pin<Box<dyn Future<Output = Secured> + Send>> + Send + Sync>;
 
-/// The result of a [`Handshake`]: the stream for HTTP, `None` if the client disconnected, or the reason for rejection, which is logged.
+/// The result of a [`Handshake`]. `Ok` holds the stream on which to serve HTTP, or `None` if the client disconnected.
+/// `Err` holds the reason for rejecting the client, which is logged.
 pub type Secured = Result<Option<BoxedStream>, String>;
 
 /// An accepted stream. Plain TCP, which most clients use, avoids dynamic dispatch.
 pub(crate) type Accepted = Either<TcpStream, BoxedStream>;
 
-/// Listener for HTTP.
+/// A source of HTTP connections: a TCP socket, a Unix socket or an in-process channel.
 pub struct Listener {
     socket: Socket,
     pub(crate) handshake: Option<Handshake>,
@@ -50,7 +52,7 @@ enum Socket {
     Tcp(TcpListener),
     /// A Unix socket. Its file is removed when the listener is dropped.
     Unix(UnixListener, SocketFile),
-    /// In-process connections.
+    /// A channel of in-process connections.
     Within(Mutex<mpsc::Receiver<DuplexStream>>),
 }
 
@@ -59,7 +61,7 @@ enum Socket {
 pub struct Connector(mpsc::Sender<DuplexStream>);
 
 impl Connector {
-    /// Opens a connection.
+    /// Opens an in-process connection to the listener.
     ///
     /// # Errors
     /// Fails if the listener has been dropped.
@@ -94,7 +96,7 @@ impl std::fmt::Debug for Listener {
 }
 
 impl Listener {
-    /// Returns a listener whose connections begin with a handshake.
+    /// Makes the listener run `handshake` at the start of each connection.
     #[must_use]
     pub fn with_handshake(self, handshake: Handshake) -> Self {
         Self { handshake: Some(handshake), ..self }
@@ -110,8 +112,8 @@ impl Listener {
         match &self.socket {
             Socket::Tcp(listener) => {
                 let (stream, from) = listener.accept().await?;
-                // Without `TCP_NODELAY`, small responses wait for the client's delayed ACK. A failure means that the connection is already
-                // closed, which shows when it is served.
+                // Without `TCP_NODELAY`, small responses wait for the client's delayed ACK. An error means that the
+                // connection is already closed, which the server detects when it serves the connection.
                 let _ = stream.set_nodelay(true);
                 let to = stream.local_addr().ok().map(|to| to.ip());
                 Ok((Either::Left(stream), Client::of_tcp(from, to)))
@@ -146,11 +148,11 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 /// The owner and mode of a socket file. A field that is `None` keeps the system's default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SocketPermissions {
-    /// User ID of the owner.
+    /// The user ID of the socket file's owner.
     pub user: Option<u32>,
-    /// Group ID.
+    /// The group ID of the socket file.
     pub group: Option<u32>,
-    /// Permission bits.
+    /// The permission bits of the socket file.
     pub mode: Option<u32>,
 }
 
@@ -179,7 +181,8 @@ pub fn listen_unix(path: &Path, permissions: SocketPermissions) -> io::Result<Li
     })
 }
 
-/// Removes a socket file on which no process listens. Fails if the socket is in use or the file is not a socket.
+/// Removes a stale socket file, that is, one on which no process listens. Fails if the socket is in use or the file is
+/// not a socket.
 fn remove_stale(path: &Path) -> io::Result<()> {
     let found = match std::fs::symlink_metadata(path) {
         Ok(found) => found,
@@ -189,7 +192,8 @@ fn remove_stale(path: &Path) -> io::Result<()> {
     if !found.file_type().is_socket() {
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the path already exists and is not a socket"));
     }
-    // The kernel refuses a connection immediately, so a pending connection also means that there is a listener.
+    // The kernel immediately refuses connections to a stale socket. A connection that is still pending therefore has a
+    // listener.
     match UnixStream::connect(path).now_or_never() {
         Some(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
             info!("http: replacing the stale socket {}", path.display());
@@ -202,11 +206,11 @@ fn remove_stale(path: &Path) -> io::Result<()> {
     }
 }
 
-/// The file of a bound Unix socket. Dropping this removes the file, unless another file has replaced it.
+/// The file of a bound Unix socket. Dropping this value removes the file, unless another file has replaced it.
 #[derive(Debug)]
 struct SocketFile {
     path: PathBuf,
-    /// Device and inode.
+    /// The file's device and inode numbers.
     id: (u64, u64),
 }
 
@@ -235,12 +239,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn stale_sockets_are_replaced_and_others_are_not() {
+    async fn only_stale_socket_files_are_replaced() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("http.sock");
         let listen = || listen_unix(&path, SocketPermissions { mode: Some(0o600), ..Default::default() });
         let refused = || listen().unwrap_err().to_string();
-        // A listener of the standard library leaves its file behind.
+        // The standard library's listener leaves its socket file behind when dropped.
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
         let listener = listen().unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
@@ -253,7 +257,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn file_of_another_listener_stays() {
+    async fn dropping_a_listener_keeps_a_replaced_socket_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("http.sock");
         let listen = || listen_unix(&path, SocketPermissions::default()).unwrap();

@@ -1,8 +1,8 @@
 //! Memory limits for request bodies and unsent responses, shared by all connections.
 //!
-//! A request body is charged as its bytes arrive, regardless of `Content-Length`. A response chunk is charged until it has been sent to
-//! every client that shares it. Bodies and responses that consist of one chunk are not charged, because the connection limit bounds their
-//! number.
+//! A request body counts towards the limit as its bytes arrive, regardless of `Content-Length`. A response chunk counts
+//! until it has been sent to every client that shares the chunk. A body or response that fits in one chunk does not
+//! count, because the connection limit already bounds how many can exist.
 
 use std::cell::RefCell;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,14 +18,16 @@ use warp::http::header::{HeaderValue, RETRY_AFTER};
 
 use crate::response::{self, HttpResponse};
 
-/// The memory limits for request bodies and for responses. Including connection buffers, request bodies take up to 128 MiB.
+/// The memory limits for request bodies and for responses. Request bodies and their connection buffers together use up
+/// to 128 MiB.
 const BODIES: usize = 112 << 20;
 const ANSWERS: usize = 96 << 20;
 
-/// The number of bytes per permit. A semaphore acquires at most `u32::MAX` permits at once, so it does not count single bytes.
+/// The number of bytes per permit. A permit covers more than one byte because a semaphore can grant at most `u32::MAX`
+/// permits at once.
 const UNIT: usize = 1 << 10;
 
-/// The maximum number of long responses that are serialized concurrently.
+/// The maximum number of large responses that are serialized concurrently.
 const CONVERSIONS: usize = 4;
 
 /// The timeout for a request that waits for memory.
@@ -46,17 +48,17 @@ pub(crate) struct Share {
     held: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
-/// The memory for one response body.
+/// The memory budget for one response body.
 #[derive(Debug)]
-pub(crate) struct SharedRoom {
+pub(crate) struct ResponseBudget {
     memory: Arc<Semaphore>,
     /// The memory that was reserved in advance.
     reserved: RefCell<Option<OwnedSemaphorePermit>>,
-    /// Whether the reservation is the whole pool. An even longer body is then written anyway.
+    /// Whether the reservation covers the whole pool. If so, the body may exceed the pool's size.
     has_all: bool,
 }
 
-impl Budget for SharedRoom {
+impl Budget for ResponseBudget {
     fn take(&self) -> Option<Lease> {
         let units = CHUNK_BYTES / UNIT;
         let reserved = self.reserved.borrow_mut().as_mut().and_then(|reserved| reserved.split(units));
@@ -91,7 +93,8 @@ impl Memory {
         self.convert_by(Instant::now() + WAIT, task).await
     }
 
-    /// Like `convert`, with an explicit deadline. Fails with status 503 if the task cannot start by then, and with 500 if it panics.
+    /// Runs a slow task like `convert`, but with an explicit deadline. Fails with status 503 if the task cannot start
+    /// before the deadline, and with status 500 if the task panics.
     pub(crate) async fn convert_by<T: Send + 'static>(
         &self,
         deadline: Instant,
@@ -101,15 +104,15 @@ impl Memory {
             return Err(busy());
         };
         let done = spawn_blocking(move || {
-            // The task holds the permit, because it keeps running if the client disconnects.
+            // Move the permit into the task, because the task keeps running if the client disconnects.
             let _converting = converting;
             task()
         });
         done.await.map_err(|_| response::plain(StatusCode::INTERNAL_SERVER_ERROR, "failed to encode the response"))
     }
 
-    /// Reserves memory for a response of `length` bytes, to be passed to [`room`](Self::room). A response that is larger than the pool
-    /// reserves the whole pool. Returns `None` if the deadline passes first.
+    /// Reserves memory for a response of `length` bytes. Pass the reservation to [`room`](Self::room). A response that
+    /// is larger than the pool reserves the whole pool. Returns `None` if the deadline passes first.
     pub(crate) async fn reserve(&self, length: usize, deadline: Instant) -> Option<OwnedSemaphorePermit> {
         // A partial chunk is charged as a full one.
         let units = (length.div_ceil(CHUNK_BYTES) * (CHUNK_BYTES / UNIT)).min(ANSWERS / UNIT) as u32;
@@ -123,14 +126,14 @@ impl Memory {
     }
 
     /// Returns the budget for a response: its reservation, plus any free memory in the pool.
-    pub(crate) fn room(&self, reserved: Option<OwnedSemaphorePermit>) -> SharedRoom {
+    pub(crate) fn room(&self, reserved: Option<OwnedSemaphorePermit>) -> ResponseBudget {
         let has_all = reserved.as_ref().is_some_and(|reserved| reserved.num_permits() >= ANSWERS / UNIT);
-        SharedRoom { memory: Arc::clone(&self.answers), reserved: RefCell::new(reserved), has_all }
+        ResponseBudget { memory: Arc::clone(&self.answers), reserved: RefCell::new(reserved), has_all }
     }
 }
 
 impl Share {
-    /// Grows the share to a total of `bytes`.
+    /// Grows this request's memory reservation to a total of `bytes`.
     ///
     /// # Errors
     /// Fails with status 503 if the memory is not available within `WAIT`.
@@ -153,7 +156,7 @@ impl Share {
     }
 }
 
-/// Returns the 503 response to a request for which there is no memory.
+/// Returns the 503 response for a request that cannot be served within the memory limits.
 pub(crate) fn busy() -> HttpResponse {
     let text = "the agent has reached its memory limit for requests and responses: try again later";
     let mut response = response::plain(StatusCode::SERVICE_UNAVAILABLE, text);
@@ -169,7 +172,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn answers_wait_for_memory_and_long_ones_for_all() {
+    async fn oversized_response_reserves_the_whole_pool() {
         let memory = Memory::new();
         let soon = || Instant::now() + WAIT;
         let half = memory.reserve(ANSWERS / 2, soon()).await.unwrap();
@@ -182,7 +185,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn bodies_count_as_far_as_they_have_arrived() {
+    async fn request_bodies_are_charged_as_they_arrive() {
         let memory = Memory::new();
         let (slow, large, late) = (memory.share(), memory.share(), memory.share());
         slow.grow(2).await.unwrap();
@@ -196,22 +199,22 @@ mod tests {
     }
 
     fn write(room: Room<'_>, length: usize) -> Option<LongBody> {
-        // The quotes are part of the JSON body.
+        // Subtract 2 for the quotes around the JSON string.
         let target = lictor_api::response::Target::within(room);
         lictor_api::response::json(&"x".repeat(length - 2), target).extensions_mut().remove::<LongBody>()
     }
 
     #[test]
-    fn long_body_takes_memory_as_it_grows_and_gives_it_back_in_pieces() {
+    fn large_body_is_charged_and_released_chunk_by_chunk() {
         let memory = Arc::new(Semaphore::new(4 * CHUNK_BYTES / UNIT));
-        let room = || SharedRoom { memory: Arc::clone(&memory), reserved: RefCell::new(None), has_all: false };
-        let Some(LongBody::Written(mut pieces)) = write(Room::Shared(&room()), 3 * CHUNK_BYTES + 1) else {
+        let room = || ResponseBudget { memory: Arc::clone(&memory), reserved: RefCell::new(None), has_all: false };
+        let Some(LongBody::Written(mut chunks)) = write(Room::Shared(&room()), 3 * CHUNK_BYTES + 1) else {
             panic!("no room")
         };
-        assert_eq!(pieces.iter().map(Bytes::len).collect::<Vec<_>>(), [CHUNK_BYTES, CHUNK_BYTES, CHUNK_BYTES, 1]);
+        assert_eq!(chunks.iter().map(Bytes::len).collect::<Vec<_>>(), [CHUNK_BYTES, CHUNK_BYTES, CHUNK_BYTES, 1]);
         assert_eq!(memory.available_permits(), 0);
-        let also_read = pieces.clone();
-        pieces.truncate(1);
+        let also_read = chunks.clone();
+        chunks.truncate(1);
         assert_eq!(memory.available_permits(), 0, "somebody else reads the others");
         drop(also_read);
         assert_eq!(memory.available_permits(), 3 * CHUNK_BYTES / UNIT);
@@ -221,23 +224,23 @@ mod tests {
     }
 
     #[test]
-    fn body_longer_than_all_memory_is_written_if_it_has_all() {
+    fn body_larger_than_the_pool_is_written_if_it_reserved_the_whole_pool() {
         let memory = Arc::new(Semaphore::new(2 * CHUNK_BYTES / UNIT));
         let all = Arc::clone(&memory).try_acquire_many_owned(2 * (CHUNK_BYTES / UNIT) as u32).unwrap();
-        let room = SharedRoom { memory: Arc::clone(&memory), reserved: RefCell::new(Some(all)), has_all: true };
+        let room = ResponseBudget { memory: Arc::clone(&memory), reserved: RefCell::new(Some(all)), has_all: true };
         let body = write(Room::Shared(&room), 5 * CHUNK_BYTES);
-        assert!(matches!(&body, Some(LongBody::Written(pieces)) if pieces.len() == 5), "{body:?}");
+        assert!(matches!(&body, Some(LongBody::Written(chunks)) if chunks.len() == 5), "{body:?}");
         drop((body, room));
         assert_eq!(memory.available_permits(), 2 * CHUNK_BYTES / UNIT);
     }
 
     #[test]
-    fn short_bodies_are_no_long_ones() {
+    fn small_bodies_are_not_marked_as_long() {
         assert!(write(Room::Any, 3 * CHUNK_BYTES).is_none() && write(Room::OneChunk, CHUNK_BYTES).is_none());
         assert!(matches!(write(Room::OneChunk, CHUNK_BYTES + 1), Some(LongBody::NoRoom(None))));
         let memory = Arc::new(Semaphore::new(CHUNK_BYTES / UNIT));
         assert!(
-            write(Room::Shared(&SharedRoom { memory, reserved: RefCell::new(None), has_all: false }), CHUNK_BYTES)
+            write(Room::Shared(&ResponseBudget { memory, reserved: RefCell::new(None), has_all: false }), CHUNK_BYTES)
                 .is_none()
         );
     }

@@ -1,4 +1,4 @@
-//! Options of the HTTP server.
+//! The options that the host process passes to the HTTP server.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -6,33 +6,39 @@ use std::time::Duration;
 use lictor_api::TlsSettings;
 use lictor_api::restrictions::Restrictions;
 
-/// Limits of the HTTP server, and the directory for data that does not fit into memory.
+/// The HTTP server's limits, timeouts and other settings.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The maximum number of open connections over all listeners. Further connections wait briefly and are then rejected.
+    /// The maximum number of open connections across all listeners. Further connections wait briefly and are then
+    /// rejected.
     pub max_connections: usize,
-    /// The maximum number of open connections from one address. With `None`, one address may use three quarters of the total.
+    /// The maximum number of open connections from one address. If this field is `None`, one address may use three
+    /// quarters of `max_connections`.
     pub max_connections_per_client: Option<usize>,
-    /// Timeout for a request's head, and for an idle connection. It is longer than common clients keep idle
-    /// connections, so that the client closes first.
+    /// The timeout for receiving a request's headers. It also serves as the idle timeout of a connection. The default
+    /// is longer than the idle timeout of common clients, so that the client closes the connection first.
     pub header_timeout: Duration,
-    /// The timeout for a client that stalls while it sends a request body, or while it receives a large response or a snapshot.
+    /// The timeout for a stalled client. It applies while the client sends a request body, or receives a large response
+    /// or a snapshot.
     pub body_stall: Duration,
     /// The maximum size of a value in bytes; see [`lictor_core::config::Limits::value_bytes`].
     pub value_bytes: usize,
-    /// The maximum size of a transaction's body in bytes, with values in base64; see [`lictor_core::config::Limits::txn_bytes`].
+    /// The maximum size of a transaction's body in bytes. Values count with their size in base64. See
+    /// [`lictor_core::config::Limits::txn_bytes`].
     pub txn_bytes: usize,
-    /// The maximum size in bytes of a snapshot to restore, both compressed and uncompressed.
+    /// The size limit for restoring a snapshot, in bytes. It applies to both the compressed and the uncompressed size.
     pub snapshot_bytes: u64,
-    /// Datacenter of the agent, shown with each node; if empty, nodes are shown without one.
+    /// The agent's datacenter, which is included with each node in responses. If empty, nodes are returned without a
+    /// datacenter.
     pub datacenter: String,
-    /// Datacenter whose servers store the ACL tokens; `None` without access control.
+    /// The datacenter whose servers store the ACL tokens, or `None` if access control is disabled.
     pub acl_datacenter: Option<String>,
-    /// The host names that browsers may use for the agent in addition to its IP addresses. Pages from these hosts may call the API.
+    /// The host names that browsers may use to reach the agent, in addition to the agent's IP addresses. Web pages from
+    /// these hosts may call the API.
     pub allowed_hosts: Vec<String>,
-    /// The blocked endpoints, and the addresses that may write.
+    /// The blocked endpoints, and the client addresses that are allowed to write.
     pub restrictions: Restrictions,
-    /// TLS settings that `/v1/agent/self` shows.
+    /// The TLS settings that `/v1/agent/self` reports.
     pub tls: TlsSettings,
     /// Headers that are added to every response.
     pub response_headers: Vec<(String, String)>,
@@ -40,9 +46,9 @@ pub struct Options {
     pub remote_scripts: bool,
     /// Whether nodes of remote datacenters are shown with their WAN addresses (`translate_wan_addrs`).
     pub translates_addresses: bool,
-    /// Whether clients may run commands on many nodes (`/v1/exec`).
+    /// Whether the remote execution endpoint `/v1/exec` is enabled.
     pub remote_exec: bool,
-    /// Directory for snapshots that are not yet verified. It needs as much space as the archive.
+    /// The directory that holds snapshots until they are verified. It needs enough free space for the whole archive.
     pub spool: PathBuf,
     /// The options of the web UI; `None` disables the UI.
     pub ui: Option<UiOptions>,
@@ -76,7 +82,7 @@ impl Default for Options {
 /// Information about the agent that the web UI displays.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UiOptions {
-    /// Name of the agent's node.
+    /// The agent's node name.
     pub node: String,
     /// The DNS domain.
     pub domain: String,
@@ -93,7 +99,7 @@ mod tests {
     use lictor_core::config::{Exec, Limits, Local};
 
     #[test]
-    fn page_of_limits_has_those_of_the_code() {
+    fn documented_limits_match_the_code() {
         let size = |bytes: usize| match bytes.trailing_zeros() {
             30.. => format!("{} GiB", bytes >> 30),
             20.. => format!("{} MiB", bytes >> 20),

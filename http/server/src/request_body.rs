@@ -1,11 +1,11 @@
 //! Reads request bodies within a size limit and a timeout.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::StreamExt as _;
 use futures_util::stream::FusedStream;
+use futures_util::{FutureExt as _, StreamExt as _};
 use lictor_core::api::Error;
 use tokio::time::timeout;
 use warp::http::StatusCode;
@@ -14,40 +14,43 @@ use warp::http::header::{CONNECTION, HeaderValue};
 use crate::memory::Share;
 use crate::response::{self, HttpResponse, Refusal};
 
-/// An oversized body is read and discarded up to this multiple of the limit. A client that is still sending when the connection closes may
-/// never see the error response.
+/// The limit for draining an oversized body, as a multiple of the body size limit. The server reads and discards this
+/// much data. Otherwise the connection would close while the client is still sending, and the client might never see
+/// the error response.
 const DISCARD_FACTOR: u64 = 32;
 
 /// The size and time limits for draining an unread body once the response is ready.
 const UNREAD_BYTES: usize = 256 << 10;
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The bounds on the size of the blocks that buffer a body. Within them, a new block is at least as large as all earlier ones together.
+/// The minimum and maximum block size for buffering a body. Within these bounds, each new block is at least as large as
+/// all earlier blocks combined.
 const SMALLEST_BLOCK: usize = 4 << 10;
 const LARGEST_BLOCK: usize = 64 << 10;
 
 /// A request body as a stream of chunks.
 pub(crate) type Body<'b> = Pin<&'b mut (dyn FusedStream<Item = Result<Bytes, warp::Error>> + Send + 'b)>;
 
-/// Limits for reading a body.
+/// The size and time limits for reading a request body.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     /// The maximum body size in bytes.
     pub(crate) bytes: usize,
-    /// The timeout for the next chunk.
+    /// The timeout for receiving each chunk.
     pub(crate) stall: Duration,
 }
 
-/// Headers of a request that describe its body.
+/// The request headers that describe the body.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Announced {
-    /// `Content-Length`.
+    /// The value of the `Content-Length` header.
     pub(crate) length: Option<u64>,
-    /// Whether the client sent `Expect: 100-continue` and waits for that status before it sends the body.
+    /// Whether the client sent `Expect: 100-continue`, and therefore waits for status 100 before sending the body.
     pub(crate) expects_continue: bool,
 }
 
-/// Reads a whole body of at most `limits.bytes`. After an error, no part of the body may be used.
+/// Reads a whole body of at most `limits.bytes` bytes. If this function fails, the caller must not use any part of the
+/// body.
 pub(crate) async fn read(
     mut body: Body<'_>,
     announced: Announced,
@@ -65,61 +68,63 @@ pub(crate) async fn read(
     {
         return Err(too_large());
     }
-    let mut arrived = Arrived::default();
+    let mut buffer = BodyBuffer::default();
     let mut total = 0;
     loop {
-        let Ok(next) = timeout(limits.stall, body.next()).await else { return Err(stalled().into_response()) };
-        let piece = match next {
+        let Some(next) = within(limits.stall, body.next()).await else { return Err(stalled().into_response()) };
+        let chunk = match next {
             None => break,
             Some(Err(error)) => return Err(broken(&error).into_response()),
-            Some(Ok(piece)) => piece,
+            Some(Ok(chunk)) => chunk,
         };
-        total += piece.len() as u64;
+        total += chunk.len() as u64;
         if total > limit * DISCARD_FACTOR {
             return Err(too_large());
         }
         if total > limit {
-            arrived = Arrived::default();
+            buffer = BodyBuffer::default();
         } else {
-            arrived.add(piece, memory).await?;
+            buffer.add(chunk, memory).await?;
         }
     }
-    if total > limit { Err(too_large()) } else { Ok(arrived.joined()) }
+    if total > limit { Err(too_large()) } else { Ok(buffer.joined()) }
 }
 
-/// The buffer for the part of a body received so far. It grows with the data instead of preallocating `Content-Length` bytes.
+/// A buffer for the body bytes received so far. The buffer grows with the data instead of preallocating
+/// `Content-Length` bytes.
 #[derive(Default)]
-struct Arrived {
-    /// The first chunk, until a second one arrives. Most bodies have only one chunk, which is not copied.
+struct BodyBuffer {
+    /// The first chunk. It is kept here until a second chunk arrives. Most bodies have only one chunk, so they are
+    /// never copied.
     only: Bytes,
     blocks: Vec<BytesMut>,
 }
 
-impl Arrived {
+impl BodyBuffer {
     /// Appends a chunk, waiting for memory if necessary.
-    async fn add(&mut self, piece: Bytes, memory: &Share) -> Result<(), HttpResponse> {
+    async fn add(&mut self, chunk: Bytes, memory: &Share) -> Result<(), HttpResponse> {
         if self.blocks.is_empty() {
             if self.only.is_empty() {
-                self.only = piece;
+                self.only = chunk;
                 return Ok(());
             }
             // Copy the first chunk too, because it may keep the connection's whole read buffer alive.
             let first = std::mem::take(&mut self.only);
             self.copy(first, memory).await?;
         }
-        self.copy(piece, memory).await
+        self.copy(chunk, memory).await
     }
 
-    async fn copy(&mut self, mut piece: Bytes, memory: &Share) -> Result<(), HttpResponse> {
-        while !piece.is_empty() {
+    async fn copy(&mut self, mut chunk: Bytes, memory: &Share) -> Result<(), HttpResponse> {
+        while !chunk.is_empty() {
             let room = self.blocks.last().map_or(0, |block| block.capacity() - block.len());
             if room == 0 {
                 let held: usize = self.blocks.iter().map(BytesMut::capacity).sum();
-                let size = held.max(piece.len()).clamp(SMALLEST_BLOCK, LARGEST_BLOCK);
+                let size = held.max(chunk.len()).clamp(SMALLEST_BLOCK, LARGEST_BLOCK);
                 memory.grow(held + size).await?;
                 self.blocks.push(BytesMut::with_capacity(size));
             } else if let Some(block) = self.blocks.last_mut() {
-                block.extend_from_slice(&piece.split_to(room.min(piece.len())));
+                block.extend_from_slice(&chunk.split_to(room.min(chunk.len())));
             }
         }
         Ok(())
@@ -140,27 +145,37 @@ impl Arrived {
     }
 }
 
-/// Drains the part of a body that the handler did not read, so that the connection can be reused. If the body cannot be drained within the
-/// limits, adds `Connection: close` to the response; otherwise the client would lose its next request.
+/// Drains the unread part of a request body, so that the connection can be reused. If the body cannot be drained within
+/// the limits, adds `Connection: close` to the response. Without that header, the client would send its next request on
+/// a closing connection and lose the request.
 pub(crate) async fn finish(mut body: Body<'_>, announced: Announced, mut response: HttpResponse) -> HttpResponse {
     let is_done = body.is_terminated();
     let mut left = UNREAD_BYTES;
     let drain = async {
-        while let Some(Ok(piece)) = body.next().await {
-            match left.checked_sub(piece.len()) {
+        while let Some(Ok(chunk)) = body.next().await {
+            match left.checked_sub(chunk.len()) {
                 Some(rest) => left = rest,
                 None => return false,
             }
         }
         true
     };
-    // Reading would send `100 Continue` and so request a body that is not needed.
+    // Reading the body would send `100 Continue`, which asks the client for a body that is not needed.
     let is_unwanted = announced.expects_continue && announced.length != Some(0);
-    let is_read = is_done || !is_unwanted && timeout(UNREAD_TIMEOUT, drain).await.unwrap_or(false);
+    let is_read = is_done || !is_unwanted && within(UNREAD_TIMEOUT, pin!(drain)).await.unwrap_or(false);
     if !is_read {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     response
+}
+
+/// Awaits a future with the timeout `limit`. No timer is started if the future is already ready, as it is for most
+/// request bodies.
+async fn within<F: Future + Unpin>(limit: Duration, mut future: F) -> Option<F::Output> {
+    match (&mut future).now_or_never() {
+        Some(output) => Some(output),
+        None => timeout(limit, future).await.ok(),
+    }
 }
 
 pub(crate) fn stalled() -> Refusal {
@@ -188,26 +203,26 @@ mod tests {
 
     const LIMITS: Limits = Limits { bytes: 8, stall: Duration::from_secs(5) };
 
-    async fn read_pieces(pieces: &[&'static str], announced: Announced) -> Result<Bytes, u16> {
-        let body = stream::iter(pieces.iter().map(|piece| Ok(Bytes::from_static(piece.as_bytes()))));
+    async fn read_chunks(pieces: &[&'static str], announced: Announced) -> Result<Bytes, u16> {
+        let body = stream::iter(pieces.iter().map(|chunk| Ok(Bytes::from_static(chunk.as_bytes()))));
         read(pin!(body.fuse()), announced, LIMITS, &Memory::new().share())
             .await
             .map_err(|response| response.status().as_u16())
     }
 
     #[tokio::test]
-    async fn pieces_are_put_together_up_to_the_limit() {
+    async fn chunks_are_joined_up_to_the_limit() {
         let unknown = Announced::default();
-        assert_eq!(read_pieces(&[], unknown).await.unwrap(), "");
-        assert_eq!(read_pieces(&["abc"], unknown).await.unwrap(), "abc");
-        assert_eq!(read_pieces(&["abc", "", "de", "fgh"], unknown).await.unwrap(), "abcdefgh");
-        assert_eq!(read_pieces(&["abcdefgh", "i"], unknown).await, Err(413));
-        assert_eq!(read_pieces(&["abcdefghi"], unknown).await, Err(413));
-        assert_eq!(read_pieces(&["abcdefgh"; 40], unknown).await, Err(413));
+        assert_eq!(read_chunks(&[], unknown).await.unwrap(), "");
+        assert_eq!(read_chunks(&["abc"], unknown).await.unwrap(), "abc");
+        assert_eq!(read_chunks(&["abc", "", "de", "fgh"], unknown).await.unwrap(), "abcdefgh");
+        assert_eq!(read_chunks(&["abcdefgh", "i"], unknown).await, Err(413));
+        assert_eq!(read_chunks(&["abcdefghi"], unknown).await, Err(413));
+        assert_eq!(read_chunks(&["abcdefgh"; 40], unknown).await, Err(413));
     }
 
     #[tokio::test]
-    async fn too_large_content_length_is_refused_at_once() {
+    async fn oversized_content_length_is_rejected_immediately() {
         let never = || stream::pending::<Result<Bytes, warp::Error>>();
         for announced in [
             Announced { length: Some(9), expects_continue: true },

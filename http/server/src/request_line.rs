@@ -1,9 +1,9 @@
-//! Accepts request lines with unescaped characters such as `<` and `#` in the URL, as Go's server does. hyper rejects or truncates such
-//! URLs, so these characters are percent-encoded before hyper reads them.
+//! Accepts URLs that contain unescaped characters such as `<` and `#`, as Go's HTTP server does. The `hyper` crate
+//! rejects or truncates such URLs, so this module percent-encodes the characters before `hyper` reads the request line.
 
 use tokio::io::ReadBuf;
 
-/// The position in the input relative to the request line, tracked while no request is in progress.
+/// The parser's position relative to the request line. It is tracked only while no request is in progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Place {
     #[default]
@@ -16,22 +16,27 @@ enum Place {
 #[derive(Debug, Default)]
 pub(crate) struct RequestLines {
     place: Place,
-    /// The number of requests that had been received when the current line began.
+    /// The connection's request count at the start of the current line.
     requests: usize,
     /// Escaped bytes that have not been read yet.
     rest: Vec<u8>,
 }
 
 impl RequestLines {
-    /// Copies escaped bytes that did not fit into an earlier buffer. Returns whether any were copied.
+    /// Copies leftover escaped bytes into `buffer`. These bytes did not fit into an earlier buffer. Returns whether any
+    /// bytes were copied.
     pub(crate) fn read_rest(&mut self, buffer: &mut ReadBuf<'_>) -> bool {
+        if self.rest.is_empty() {
+            return false;
+        }
         let length = self.rest.len().min(buffer.remaining());
         buffer.put_slice(&self.rest[..length]);
         self.rest.drain(..length);
         length > 0
     }
 
-    /// Escapes the request line in the bytes of `buffer` from offset `before`. `requests` is the number of requests received so far.
+    /// Escapes the request line in `buffer`, starting at the offset `before`. `requests` is the number of requests
+    /// received so far.
     pub(crate) fn escape(&mut self, buffer: &mut ReadBuf<'_>, before: usize, requests: usize) {
         if self.requests != requests {
             (self.requests, self.place) = (requests, Place::Start);
@@ -42,6 +47,12 @@ impl RequestLines {
             self.place = Place::Line;
         }
         if self.place != Place::Line {
+            self.place = Place::Beyond;
+            return;
+        }
+        // One pass is enough for a line that needs no escapes.
+        let stop = read.iter().position(|byte| ENDS_SCAN[usize::from(*byte)]);
+        if stop.is_some_and(|stop| read[stop] == b'\n') {
             self.place = Place::Beyond;
             return;
         }
@@ -67,6 +78,17 @@ impl RequestLines {
     }
 }
 
+/// A lookup table that marks the bytes that end the line or must be escaped.
+static ENDS_SCAN: [bool; 256] = {
+    let mut table = [false; 256];
+    let mut byte = 0;
+    while byte < table.len() {
+        table[byte] = byte as u8 == b'\n' || must_be_escaped(&(byte as u8));
+        byte += 1;
+    }
+    table
+};
+
 const fn must_be_escaped(byte: &u8) -> bool {
     matches!(byte, b'"' | b'<' | b'>' | b'#' | b'`' | b'^' | 0x80..)
 }
@@ -75,13 +97,14 @@ const fn must_be_escaped(byte: &u8) -> bool {
 mod tests {
     use super::*;
 
-    /// Escapes chunks through a 24-byte buffer. Each chunk is paired with the number of requests received before it.
+    /// Runs chunks of input through the escaper, using a 24-byte buffer. Each chunk is paired with the number of
+    /// requests that were received before the chunk.
     fn read(pieces: &[(usize, &str)]) -> String {
         let (mut lines, mut all) = (RequestLines::default(), Vec::new());
-        for (requests, piece) in pieces {
+        for (requests, chunk) in pieces {
             let mut bytes = [0; 24];
             let mut buffer = ReadBuf::new(&mut bytes);
-            buffer.put_slice(piece.as_bytes());
+            buffer.put_slice(chunk.as_bytes());
             lines.escape(&mut buffer, 0, *requests);
             all.extend(buffer.filled());
             buffer.clear();
@@ -94,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_are_escaped_and_nothing_else() {
+    fn only_the_request_line_is_escaped() {
         assert_eq!(read(&[(0, "GET /a<b>#ä HTTP/1.1\r\n")]), "GET /a%3Cb%3E%23%C3%A4 HTTP/1.1\r\n");
         assert_eq!(read(&[(0, "GET /?f=\"a\" HTTP/1.1\r\n")]), "GET /?f=%22a%22 HTTP/1.1\r\n");
         assert_eq!(

@@ -1,4 +1,5 @@
-//! The log of requests. Its lines contain no secrets and have a bounded length, and those about failures are rate-limited.
+//! Logs HTTP requests. Log lines contain no secrets and have a bounded length, and lines about failures are
+//! rate-limited.
 
 use std::time::Duration;
 
@@ -13,30 +14,30 @@ use crate::unknown_tokens::UnknownTokens;
 use lictor_api::params::Params;
 use lictor_api::path;
 
-/// The maximum number of bytes that are logged of a method, a path and an error.
+/// The length limits in a log line, in bytes. The method, the path and the error text each have a limit.
 const METHOD_BYTES: usize = 16;
 const PATH_BYTES: usize = 256;
 const REASON_BYTES: usize = 512;
 
-/// The parts of a request that its log lines depend on.
+/// The parts of a request that are needed to log it.
 #[derive(Clone, Copy)]
 pub(crate) struct Logged<'r> {
     pub(crate) method: &'r Method,
-    /// The URI. Its query is never logged.
+    /// The request URI. The query string is never logged.
     pub(crate) uri: &'r Uri,
-    /// The token in the request's headers.
+    /// The token from the request's headers, which must be redacted.
     pub(crate) token: Option<&'r str>,
     pub(crate) client: &'r Client,
 }
 
-/// The writer of log lines about requests.
+/// Writes the log lines for requests.
 #[derive(Debug, Default)]
 pub(crate) struct RequestLog {
     unknown_tokens: UnknownTokens,
 }
 
 impl RequestLog {
-    /// Logs responses with status 403 and server errors. At the debug level, logs every request.
+    /// Logs a request if its response is a 403 or a server error. At the debug level, logs every request.
     pub(crate) fn write(&self, request: Logged<'_>, response: &HttpResponse, elapsed: Duration) {
         let status = response.status();
         let has_failed = status.is_server_error() && !response.headers().contains_key(response::HEALTH_REASON);
@@ -56,7 +57,8 @@ impl RequestLog {
             let reason = redact(&reason, &[token.unwrap_or_default(), &in_query, &in_path]);
             let line =
                 format!("http: Request {method} {path}, error: {} from={client}", truncate(&reason, REASON_BYTES));
-            // Each call site has its own limit, so a flood of refusals does not hide server errors.
+            // The branches are identical on purpose. Each call site has its own rate limit, so a flood of refusals
+            // cannot hide server errors.
             if is_refused {
                 error!(target: RATE_LIMITED, "{line}");
             } else {
@@ -71,17 +73,19 @@ impl RequestLog {
     }
 }
 
-/// Returns the redacted path for the log, and the segment that was masked as a token, which is empty if there is none.
+/// Redacts any token in a path. Returns the path to log and the masked segment. The segment is empty if the path had no
+/// token.
 fn without_secrets(raw: &str, known: &[&str]) -> (String, String) {
     let Some(decoded) = path::decode(raw) else { return ("(malformed)".to_owned(), String::new()) };
-    // Percent-encoding and dot segments would hide a route from the redaction.
+    // Normalize the path first, because percent-encoding and dot segments could hide a route from the redaction.
     let clean = path::clean(&decoded).unwrap_or_else(|| decoded.into_owned());
     let clean = String::from_utf8_lossy(&clean);
     let redacted = redact(&clean, known);
     let Some((secret, _)) = clean.split('/').zip(redacted.split('/')).find(|(before, after)| before != after) else {
         return (redact(raw, known).into_owned(), String::new());
     };
-    // The redaction ends a token at a space or a comma, which a decoded path may contain.
+    // Drop everything after the mask. The redaction stops at a space or a comma, but a decoded token may contain those
+    // characters.
     let end = redacted.find("***").map_or(redacted.len(), |at| at + "***".len());
     (redacted[..end].to_owned(), secret.to_owned())
 }

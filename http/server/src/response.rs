@@ -1,4 +1,5 @@
-//! Responses in warp's body type, including streamed ones. [`lictor_api::response`] decides status codes and headers.
+//! Builds responses in warp's body type, including streaming responses. [`lictor_api::response`] chooses the status
+//! codes and headers.
 
 use std::io;
 
@@ -16,7 +17,7 @@ pub(crate) type HttpResponse = warp::reply::Response;
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const LINES: HeaderValue = HeaderValue::from_static("application/x-ndjson");
 
-/// Converts a response whose body is in memory.
+/// Converts an in-memory response to warp's response type.
 #[inline]
 pub(crate) fn of(response: lictor_api::response::HttpResponse) -> HttpResponse {
     response.map(Into::into)
@@ -32,12 +33,12 @@ pub(crate) fn empty() -> HttpResponse {
     of(lictor_api::response::empty())
 }
 
-/// Returns the response to a call that failed, or whose result has the wrong type.
+/// Returns the error response for a call that failed or returned a result of the wrong type.
 pub(crate) fn unexpected(reply: Reply) -> HttpResponse {
     failed(&reply.err().unwrap_or(Error::NoAnswer))
 }
 
-/// Streams the response to a read, with the content type `kind`.
+/// Returns a streaming response with the content type `kind` and the read metadata headers from `meta`.
 pub(crate) fn stream<S>(meta: &ReadMeta, kind: &'static str, chunks: S) -> HttpResponse
 where
     S: Stream<Item = io::Result<Bytes>> + Send + Sync + 'static,
@@ -48,7 +49,7 @@ where
     response
 }
 
-/// Streams plain text of unbounded length.
+/// Returns a streaming plain-text response of unbounded length.
 pub(crate) fn log<S>(chunks: S) -> HttpResponse
 where
     S: Stream<Item = io::Result<Bytes>> + Send + Sync + 'static,
@@ -59,7 +60,7 @@ where
     response
 }
 
-/// Streams JSON objects, one per line, as they are produced.
+/// Returns a streaming response of newline-delimited JSON objects.
 pub(crate) fn lines<S>(chunks: S) -> HttpResponse
 where
     S: Stream<Item = io::Result<Bytes>> + Send + Sync + 'static,

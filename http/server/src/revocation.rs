@@ -1,4 +1,4 @@
-//! Ends streams whose token loses its permission.
+//! Watches a token's permission, so that a streaming response can be closed when the permission is revoked.
 
 use std::future::{Future, pending};
 use std::time::Duration;
@@ -12,8 +12,8 @@ use crate::response::is_transient;
 /// The delay before a retry after a transient error, such as an overloaded agent.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Returns a future that completes with the error once `token` loses `permission`. It never completes if `backend` is `None`, which means
-/// that access control is disabled.
+/// Returns a future that yields an error once `token` loses `permission`. If access control is disabled, `backend` is
+/// `None` and the future never completes.
 pub(crate) fn revoked(
     backend: Option<Backend>,
     token: Option<String>,

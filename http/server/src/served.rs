@@ -1,4 +1,4 @@
-//! The types through which the process counts requests and supplies metrics.
+//! The types that the host process uses to count requests and to supply metrics.
 
 use std::time::{Duration, Instant};
 
@@ -21,35 +21,37 @@ pub enum MetricsFormat {
 /// The body of a metrics response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetricsBody {
-    /// In [`MetricsFormat::Json`].
+    /// Metrics in the [`MetricsFormat::Json`] format.
     Json(serde_json::Value),
-    /// In [`MetricsFormat::Prometheus`].
+    /// Metrics in the [`MetricsFormat::Prometheus`] format.
     Prometheus(String),
     /// The requested format is disabled. The text explains how to enable it.
     Disabled(&'static str),
 }
 
-/// A summary of a handled request. It contains no client-supplied text, so the cardinality of the metrics is bounded.
+/// A summary of a handled request. The summary contains no client-supplied text, so metrics that are derived from it
+/// have a bounded cardinality.
 #[derive(Clone, Copy, Debug)]
 pub struct Served {
-    /// The index of the endpoint, less than [`Served::endpoints`]. Requests with the same index have the same method and path.
+    /// The index of the endpoint. It is always less than [`Served::endpoints`]. Requests with the same index have the
+    /// same method and path.
     pub endpoint: usize,
     /// The method, or `other` for a method that the API does not use.
     pub method: &'static str,
-    /// The route's path below `/v1/`, without a trailing name; `None` if no route matches the request.
+    /// The route's path under `/v1/`, without a trailing key or object name. `None` if no route matches the request.
     pub path: Option<&'static str>,
-    /// Status code of the response.
+    /// The status code of the response.
     pub status: u16,
     /// The reason why the request was rejected, if it is one of [`Served::REFUSALS`].
     pub refusal: Option<&'static str>,
-    /// The time from receiving the request's head until the response's head was ready.
+    /// The time that the request took, from receiving its headers until the response headers were ready.
     pub duration: Duration,
-    /// The time at which the response's head was ready.
+    /// The time at which the response headers were ready.
     pub end: Instant,
 }
 
 impl Served {
-    /// The reasons for which requests are rejected.
+    /// The possible values of the `refusal` field.
     pub const REFUSALS: [&str; 7] =
         ["denied", "unknown_token", "too_large", "overloaded", "no_leader", "disk_full", "not_upgraded"];
 
@@ -83,7 +85,8 @@ impl Served {
     }
 }
 
-/// Returns the reason why a request was rejected. Health endpoints also use status 429 and 503, but those are not rejections.
+/// Returns the reason why a request was rejected. Health endpoints also respond with status 429 or 503, but their
+/// responses do not count as rejections.
 fn refusal(response: &HttpResponse) -> Option<&'static str> {
     let reason = response.extensions().get::<Reason>().map(|reason| &reason.0);
     Some(match (reason, response.status().as_u16()) {
@@ -109,7 +112,7 @@ mod tests {
     use crate::{memory, response};
 
     #[test]
-    fn each_method_on_each_route_is_an_endpoint_of_its_own() {
+    fn each_method_and_route_has_a_distinct_endpoint_index() {
         let routes = routes::all().map(Some).chain([None]);
         let methods = [Method::GET, Method::PUT, Method::POST, Method::DELETE, Method::PATCH, Method::TRACE];
         let endpoint = |route, method| Served::new(method, route, &response::empty(), Instant::now()).endpoint;
@@ -119,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_are_told_from_other_failures() {
+    fn refusals_are_distinguished_from_other_failures() {
         let errors = [
             Error::PermissionDenied,
             Error::UnknownToken,

@@ -1,17 +1,17 @@
-//! Connections: an accept loop in front of warp that adds a limit on connections, a timeout for headers and a graceful
-//! shutdown.
+//! Accepts HTTP connections and passes them to warp, adding a connection limit, a header timeout and graceful shutdown.
 
-use std::convert::Infallible;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::TryFutureExt as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
-use hyper::service::{Service as _, service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
 use lictor_core::api::{Call, Reply};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -20,9 +20,10 @@ use tracing::{debug, warn};
 use warp::http::Request;
 
 use crate::backend::{self, Backend};
-use crate::client::{Attended, Client};
-use crate::connection_limit::{Connections, Refusals, Room};
-use crate::handler;
+use crate::client::{Client, ClientStream};
+use crate::connection_limit::{ConnectionSlots, Connections, Refusals};
+use crate::handler::Handler;
+use crate::header_timer::HeaderTimer;
 use crate::hooks::Hooks;
 use crate::listener::{Accepted, Handshake, Listener};
 use crate::options::Options;
@@ -30,10 +31,12 @@ use crate::options::Options;
 /// The delay after a failed accept. The most likely cause is that the process ran out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// The maximum number of headers in a request. The parser initializes a table of this length for every request, which takes time.
+/// The maximum number of headers in a request. A higher limit would slow down every request, because the parser
+/// initializes a table of this length each time.
 const MAX_HEADERS: usize = 1024;
 
-/// Running HTTP server. Dropping it closes all connections at once; see [`shutdown`](Self::shutdown).
+/// A running HTTP server. Dropping it closes all connections immediately. Use [`shutdown`](Self::shutdown) to stop
+/// gracefully.
 #[derive(Debug)]
 pub struct Server {
     stop: watch::Sender<bool>,
@@ -43,8 +46,10 @@ pub struct Server {
 }
 
 impl Server {
-    /// Serves HTTP on all `listeners`. `call` handles each call to the agent; its future is dropped if the client disconnects. `hooks`
-    /// handle the requests to the host process. Must be called within a tokio runtime.
+    /// Starts serving HTTP on all `listeners`. Must be called within a tokio runtime.
+    ///
+    /// The server uses `call` to make calls to the agent, and drops the returned future if the client disconnects.
+    /// `hooks` handles the requests that are meant for the host process.
     pub fn start<F, Fut>(listeners: Vec<impl Into<Listener>>, options: &Options, hooks: Hooks, call: F) -> Self
     where
         F: Fn(Call) -> Fut + Send + Sync + 'static,
@@ -56,37 +61,36 @@ impl Server {
 
     fn serve(listeners: Vec<Listener>, options: &Options, hooks: Hooks, call: Backend) -> Self {
         let refused = Arc::<AtomicU64>::default();
-        let service = handler::service(call, options, hooks, Arc::clone(&refused));
+        let handler = Arc::new(Handler::new(call, options, hooks, Arc::clone(&refused)));
         let mut builder = http1::Builder::new();
         builder
-            .timer(TokioTimer::new())
             .header_read_timeout(options.header_timeout)
             .max_headers(MAX_HEADERS)
             // Capitalize header names as Consul does, because users search for them with case-sensitive tools.
             .title_case_headers(true);
         let builder = Arc::new(builder);
         let stall = options.body_stall;
-        let room = Room::new(options);
+        let room = ConnectionSlots::new(options);
         let stop = watch::Sender::new(false);
         let mut running = JoinSet::new();
         for listener in listeners {
-            let (service, builder) = (service.clone(), Arc::clone(&builder));
+            let (handler, builder) = (Arc::clone(&handler), Arc::clone(&builder));
             let connection = move |stream: Accepted, client: Arc<Client>, stop| {
-                let stream = Attended::new(stream, Arc::clone(&client), stall);
-                let service = service.clone();
-                let service = service_fn(move |mut request: Request<Incoming>| {
+                let stream = ClientStream::new(stream, Arc::clone(&client), stall);
+                let handler = Arc::clone(&handler);
+                let service = service_fn(move |request: Request<Incoming>| {
                     let served = client.served();
-                    request.extensions_mut().insert(Arc::clone(&client));
-                    let response = service.call(request);
-                    async move { Ok::<_, Infallible>(response.await?.map(|body| served.until_the_end_of(body))) }
+                    handler.call(request, &client).map_ok(|response| response.map(|body| served.until_the_end_of(body)))
                 });
-                let serving = builder.serve_connection(TokioIo::new(stream), service);
+                let serving = http1::Builder::clone(&builder)
+                    .timer(HeaderTimer::new())
+                    .serve_connection(TokioIo::new(stream), service);
                 async move {
                     let mut serving = pin!(serving);
                     let ended = tokio::select! {
                         biased;
                         ended = serving.as_mut() => Some(ended),
-                        () = stop_requested(stop) => None,
+                        () = stop_requested_in_task(stop) => None,
                     };
                     let ended = match ended {
                         Some(ended) => ended,
@@ -105,7 +109,8 @@ impl Server {
         Self { stop, refused, connections: Connections(room), listeners: running }
     }
 
-    /// Returns the number of requests rejected with status 403 since the start, for a missing permission or a forbidden origin.
+    /// Returns the number of requests that have been rejected with status 403. The cause is either a missing permission
+    /// or a forbidden origin.
     #[must_use]
     pub fn refused(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
@@ -117,8 +122,8 @@ impl Server {
         self.connections.clone()
     }
 
-    /// Stops accepting connections, waits at most `grace` for requests in progress, then closes the remaining ones,
-    /// which are mostly blocking queries.
+    /// Stops accepting connections and waits up to `grace` for the requests in progress. Then closes the remaining
+    /// connections, which mostly hold blocking queries.
     pub async fn shutdown(mut self, grace: Duration) {
         self.stop.send_replace(true);
         let finish = async {
@@ -126,13 +131,18 @@ impl Server {
                 while connections.join_next().await.is_some() {}
             }
         };
-        // On timeout the future is dropped, which closes the connections that it was waiting for.
+        // A timeout drops the future, which closes the remaining connections.
         let _ = tokio::time::timeout(grace, finish).await;
     }
 }
 
 /// Accepts connections until the server stops. Returns the tasks of the connections that are still open.
-async fn accept<C, Fut>(listener: Listener, room: Room, stop: watch::Receiver<bool>, connection: C) -> JoinSet<()>
+async fn accept<C, Fut>(
+    listener: Listener,
+    room: ConnectionSlots,
+    stop: watch::Receiver<bool>,
+    connection: C,
+) -> JoinSet<()>
 where
     C: Fn(Accepted, Arc<Client>, watch::Receiver<bool>) -> Fut + Clone + Send + 'static,
     Fut: Future<Output = ()> + Send + 'static,
@@ -219,4 +229,21 @@ async fn secure(
 /// Waits until the server is shut down or dropped.
 async fn stop_requested(mut stop: watch::Receiver<bool>) {
     let _ = stop.wait_for(|stop| *stop).await;
+}
+
+/// Waits like [`stop_requested`], but is cheap to poll. A connection polls this future whenever its task wakes up.
+///
+/// Only the first poll registers the waker, so the future must not move to another task.
+async fn stop_requested_in_task(stop: watch::Receiver<bool>) {
+    let mut stopped = pin!(stop_requested(stop.clone()));
+    let mut is_registered = false;
+    poll_fn(|cx| {
+        if is_registered && matches!(stop.has_changed(), Ok(false)) {
+            return Poll::Pending;
+        }
+        // If the task has used up its cooperative budget, the poll returns without registering the waker.
+        is_registered = tokio::task::coop::has_budget_remaining();
+        stopped.as_mut().poll(cx)
+    })
+    .await;
 }

@@ -1,4 +1,5 @@
-//! Counts requests with unknown tokens by client address, so that attempts to guess a token appear in the log but cannot flood it.
+//! Counts each client address's requests that have an unknown token. Attempts to guess a token therefore appear in the
+//! log, but cannot flood it.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,12 +14,14 @@ const PERIOD: Duration = Duration::from_secs(60);
 /// The maximum number of addresses that are counted separately.
 const ADDRESSES: usize = 32;
 
-/// The request counts of the current period. The key `None` covers clients without an IP address and addresses over the limit.
+/// The request counts of the current period, by client address. Only requests with unknown tokens are counted. The key
+/// `None` covers clients without an IP address. Once the address limit is reached, `None` also covers any new
+/// addresses.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct UnknownTokens(Arc<Mutex<BTreeMap<Option<IpAddr>, u64>>>);
 
 impl UnknownTokens {
-    /// Counts a request. Returns whether it is the first from its address in this period.
+    /// Counts a request. Returns whether it is the first request from its address in this period.
     pub(crate) fn count(&self, from: Option<IpAddr>) -> bool {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if counts.is_empty() {

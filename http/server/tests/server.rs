@@ -1,4 +1,4 @@
-//! Tests of the HTTP front end over real sockets, with a mock backend.
+//! Tests the HTTP server over real sockets, with a mock backend in place of the agent.
 
 mod acl;
 mod agent;
@@ -24,7 +24,7 @@ use lictor_core::api::kv::{self, PutMode};
 use lictor_core::api::{Call, Error, Read, ReadMeta, Reply, Request, Response};
 use lictor_core::id::Index;
 
-/// Mock backend that returns the same entry for every call.
+/// A mock backend that returns the same entry for every call.
 async fn one_entry(_: Call) -> Reply {
     let entry = kv::Entry {
         key: Bytes::from_static(b"zip"),
@@ -51,7 +51,7 @@ fn recorder() -> (Arc<Mutex<Vec<Call>>>, impl Fn(Call) -> Ready<Reply> + Send + 
 }
 
 #[tokio::test]
-async fn a_get_is_answered_with_headers_and_json() {
+async fn get_returns_json_and_consul_headers() {
     let server = Server::start(one_entry);
     let answer = server.client().get("/v1/kv/zip").await;
     assert_eq!(answer.status, 200);
@@ -72,7 +72,7 @@ async fn a_get_is_answered_with_headers_and_json() {
 }
 
 #[tokio::test]
-async fn web_pages_of_other_sites_reach_nothing() {
+async fn cross_site_requests_are_rejected() {
     let (calls, call) = recorder();
     let server = Server::start(call);
     for request in [
@@ -87,7 +87,7 @@ async fn web_pages_of_other_sites_reach_nothing() {
 }
 
 #[tokio::test]
-async fn a_put_carries_key_value_and_parameters() {
+async fn put_passes_key_value_and_parameters_to_the_agent() {
     let (calls, call) = recorder();
     let server = Server::start(call);
     let request = "PUT /v1/kv/a%2Fb%20c+d?flags=7&cas=3&dc=dc2 HTTP/1.1\r\nHost: x\r\nX-Consul-Token: secret\r\nContent-Length: 5\r\n\r\nhello";
@@ -107,7 +107,7 @@ async fn a_put_carries_key_value_and_parameters() {
 }
 
 #[tokio::test]
-async fn a_connection_survives_refusals_and_large_bodies() {
+async fn connection_survives_errors_and_oversized_bodies() {
     let (calls, call) = recorder();
     let server = Server::start(call);
     let mut client = server.client();
@@ -130,13 +130,13 @@ async fn a_connection_survives_refusals_and_large_bodies() {
         assert_eq!((answer.status, answer.text()), (413, "Value exceeds 524288 byte limit"));
     }
     assert_eq!(client.request("PUT", "/v1/kv/big", &[b'v'; 2_000_000]).await.status, 413);
-    assert!(calls.lock().unwrap().is_empty(), "nothing of all that may have reached the agent");
+    assert!(calls.lock().unwrap().is_empty(), "no rejected request may reach the agent");
     assert_eq!(client.request("PUT", "/v1/kv/big", &body[1..]).await.status, 200);
     assert_eq!(calls.lock().unwrap().len(), 1);
 }
 
 #[tokio::test]
-async fn a_body_that_is_cut_short_or_badly_chunked_changes_nothing() {
+async fn truncated_or_malformed_body_makes_no_call() {
     let (calls, call) = recorder();
     let server = Server::start(call);
     for request in [
@@ -209,7 +209,7 @@ async fn disconnect_cancels_the_call() {
 }
 
 #[tokio::test]
-async fn a_client_may_close_its_half_and_wait() {
+async fn half_closed_client_receives_its_response() {
     let server =
         Server::start(|_| async { Ok(lictor_core::api::Response::Peers(vec![([10, 0, 0, 1], 8300).into(); 100_000])) });
     let mut client = server.client();
@@ -220,7 +220,7 @@ async fn a_client_may_close_its_half_and_wait() {
 }
 
 #[tokio::test]
-async fn a_request_may_have_many_headers() {
+async fn request_may_have_many_headers() {
     let server = Server::start(|_| async { Ok(lictor_core::api::Response::Peers(Vec::new())) });
     let mut client = server.client();
     let fields: String = (0..500).map(|n| format!("X-{n}: y\r\n")).collect();
@@ -229,7 +229,7 @@ async fn a_request_may_have_many_headers() {
 }
 
 #[tokio::test]
-async fn shutdown_closes_idle_connections_at_once_and_blocked_ones_in_time() {
+async fn shutdown_closes_idle_connections_and_cancels_blocked_requests() {
     let (waiting, call) = blocker();
     let server = Server::start(call);
     let mut idle = server.client();
@@ -244,7 +244,7 @@ async fn shutdown_closes_idle_connections_at_once_and_blocked_ones_in_time() {
 }
 
 #[tokio::test]
-async fn connections_beyond_the_limit_wait_for_a_place() {
+async fn connection_over_the_limit_waits_for_a_slot() {
     let server = Server::start_with(&lictor_http::Options { max_connections: 1, ..Default::default() }, one_entry);
     let mut first = server.client();
     assert_eq!(first.get("/").await.status, 200);
@@ -256,14 +256,14 @@ async fn connections_beyond_the_limit_wait_for_a_place() {
 }
 
 #[tokio::test]
-async fn connections_beyond_the_limit_of_an_address_are_refused_with_a_reason() {
+async fn connections_over_the_per_address_limit_get_429() {
     let options = lictor_http::Options { max_connections_per_client: Some(2), ..Default::default() };
     let server = Server::start_with(&options, one_entry);
     let mut open = [server.client(), server.client()];
     for client in &mut open {
         assert_eq!(client.get("/").await.status, 200);
     }
-    // Use more connections than the server can send rejections to concurrently.
+    // Open more connections than the limit on concurrent rejections.
     for _ in 0..40 {
         let refused = server.client().get("/v1/kv/zip").await;
         assert_eq!((refused.status, refused.header("connection")), (429, Some("close")));
@@ -273,7 +273,7 @@ async fn connections_beyond_the_limit_of_an_address_are_refused_with_a_reason() 
 }
 
 #[tokio::test]
-async fn incomplete_head_times_out() {
+async fn incomplete_request_header_times_out() {
     let options = lictor_http::Options { header_timeout: Duration::from_millis(100), ..Default::default() };
     let server = Server::start_with(&options, one_entry);
     let mut slow: Client = server.client();

@@ -12,8 +12,8 @@
 //!
 //! The [`consul`] module reads and writes archives in Consul's format.
 //!
-//! [`write()`] and [`read()`] stream the state and never hold all of it in memory. Any corruption of the contents is detected:
-//! the bytes that the checksums do not cover must be valid tar headers or zero padding.
+//! [`write()`] and [`read()`] stream the state and never hold all of it in memory. The reader detects any corruption of
+//! the contents. The checksums cover the files, and all other bytes must be valid tar headers or zero padding.
 
 pub mod consul;
 mod read;
@@ -25,28 +25,29 @@ pub use write::write_state;
 
 use serde::{Deserialize, Serialize};
 
-/// Version of the archive format that this release writes and reads.
+/// The archive format version that this release writes and reads.
 pub const VERSION: u32 = 1;
 
-/// Names of the files in an archive.
+/// The names of the files in an archive.
 const META: &str = "meta.json";
 const STATE: &str = "state.bin";
 const SUMS: &str = "SHA256SUMS";
 
-/// Metadata of a snapshot, stored in `meta.json`.
+/// The metadata of a snapshot, stored in `meta.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Meta {
-    /// Version of the archive format.
+    /// The archive format version.
     pub version: u32,
-    /// Name of the snapshot: its term, its index and its creation time in milliseconds since the Unix epoch.
+    /// The snapshot's name, which consists of its term, its index and its creation time in milliseconds since the Unix
+    /// epoch.
     #[serde(rename = "ID")]
     pub id: String,
-    /// Index of the last log entry that the snapshot includes.
+    /// The index of the last log entry that the snapshot includes.
     pub index: u64,
-    /// Term of that entry.
+    /// The term of the last log entry that the snapshot includes.
     pub term: u64,
-    /// Length of the state in bytes.
+    /// The length of the state in bytes.
     pub size: u64,
 }
 
@@ -68,10 +69,10 @@ pub enum Error {
     /// The state exceeds the size limit.
     #[error("the snapshot exceeds the limit of {limit} bytes")]
     TooLarge {
-        /// Limit in bytes.
+        /// The limit in bytes.
         limit: u64,
     },
-    /// The state cannot be restored, or the callback that receives it returned an error.
+    /// The state cannot be restored, or the caller's callback failed while receiving the state.
     #[error("failed to read snapshot: {0}")]
     State(String),
     /// An I/O operation failed.

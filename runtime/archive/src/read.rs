@@ -13,26 +13,28 @@ use sha2::{Digest, Sha256};
 
 use super::{Error, META, Meta, STATE, SUMS, VERSION};
 
-/// Size of a tar block in bytes.
+/// The size of a tar block in bytes.
 const BLOCK: usize = 512;
-/// Maximum size of `meta.json` and of `SHA256SUMS` in bytes.
+/// The maximum size of `meta.json` and of `SHA256SUMS` in bytes.
 const SMALL_FILE_LIMIT: u64 = 64 << 10;
-/// Size in bytes of the chunks in which the state is passed to the caller.
-const PIECE: usize = 256 << 10;
-/// Maximum number of zero bytes after the last file. Tar files are padded, sometimes to a whole tape record.
+/// The chunk size in bytes for passing the state to the caller.
+const CHUNK_BYTES: usize = 256 << 10;
+/// The maximum number of zero bytes after the last file. Tar files are padded, sometimes to a whole tape record.
 const PADDING_LIMIT: u64 = 1 << 20;
 
-/// Minimum length of a gzip header in bytes.
+/// The minimum length of a gzip header in bytes.
 const GZIP_HEADER: usize = 10;
 
-/// Verifies the checksums of an archive and the format version of its state, which may have at most `limit` bytes.
+/// Verifies the checksums of an archive and the format version of its state. `limit` is the maximum size of the state
+/// in bytes.
 ///
-/// An archive that passes is unchanged since it was saved, and has a version that this release can restore.
+/// If verification succeeds, the archive has not changed since it was saved, and this release can restore its version.
 ///
 /// # Errors
 /// Fails if the archive is corrupt, is too large or has an unsupported version.
 pub fn verify(archive: impl Read, limit: u64) -> Result<Meta, Error> {
-    // Decode only the header of the state, which holds its version. Decoding all of it would build a second store in memory.
+    // Decode only the state's header, which holds the version. Decoding the whole state would build a second store in
+    // memory.
     let mut state = Decoder::new();
     let mut left = HEADER_BYTES;
     let meta = read(archive, limit, |piece| {
@@ -46,7 +48,8 @@ pub fn verify(archive: impl Read, limit: u64) -> Result<Meta, Error> {
     }
 }
 
-/// Verifies an archive as [`verify`] does, and also decodes its state as a restore does. Needs enough memory for a whole store.
+/// Verifies an archive like [`verify`], and also decodes the whole state as a restore would. This requires enough
+/// memory for a whole store.
 ///
 /// # Errors
 /// Fails if the archive cannot be restored.
@@ -57,7 +60,8 @@ pub fn verify_state(archive: impl Read, limit: u64) -> Result<Meta, Error> {
     Ok(meta)
 }
 
-/// Reads an archive and passes its state, which may have at most `limit` bytes, to `take` in chunks.
+/// Reads an archive, and passes its state in chunks to the callback `take`. `limit` is the maximum size of the state in
+/// bytes.
 ///
 /// The checksums come last, so the chunks are unverified until this function returns `Ok`.
 ///
@@ -65,8 +69,8 @@ pub fn verify_state(archive: impl Read, limit: u64) -> Result<Meta, Error> {
 /// Fails if the archive is corrupt, is too large or has an unsupported version, or if `take` fails.
 pub fn read(archive: impl Read, limit: u64, mut take: impl FnMut(&[u8]) -> Result<(), String>) -> Result<Meta, Error> {
     let mut tar = Tar::open(archive)?;
-    let described = tar.small(META)?;
-    let meta: Meta = serde_json::from_slice(&described)
+    let meta_json = tar.read_small_file(META)?;
+    let meta: Meta = serde_json::from_slice(&meta_json)
         .map_err(|error| Error::Malformed(format!("{META} does not contain valid snapshot metadata: {error}")))?;
     if meta.version != VERSION {
         return Err(Error::Version(meta.version));
@@ -74,7 +78,7 @@ pub fn read(archive: impl Read, limit: u64, mut take: impl FnMut(&[u8]) -> Resul
     if meta.size > limit {
         return Err(Error::TooLarge { limit });
     }
-    let size = tar.enter(STATE)?;
+    let size = tar.next_file(STATE)?;
     if size != meta.size {
         return Err(Error::Malformed(format!(
             "{STATE} has {size} bytes, but the snapshot's metadata specifies {} bytes",
@@ -86,9 +90,9 @@ pub fn read(archive: impl Read, limit: u64, mut take: impl FnMut(&[u8]) -> Resul
         hash.update(piece);
         take(piece).map_err(Error::State)
     })?;
-    let sums = tar.small(SUMS)?;
+    let sums = tar.read_small_file(SUMS)?;
     tar.finish()?;
-    compare(&sums, [(META, Sha256::digest(&described).into()), (STATE, hash.finalize().into())])?;
+    compare(&sums, [(META, Sha256::digest(&meta_json).into()), (STATE, hash.finalize().into())])?;
     Ok(meta)
 }
 
@@ -133,8 +137,8 @@ impl<R: Read> Tar<R> {
         Err(Error::Gzip(wrong.to_owned()))
     }
 
-    /// Reads the header of the next file, which must be called `name`, and returns the file's length.
-    fn enter(&mut self, name: &'static str) -> Result<u64, Error> {
+    /// Reads the header of the next file and returns the file's length. Fails unless the file is called `name`.
+    fn next_file(&mut self, name: &'static str) -> Result<u64, Error> {
         let mut block = [0; BLOCK];
         self.gzip.read_exact(&mut block).map_err(|error| decompression_error(&error))?;
         let header = tar::Header::from_byte_slice(&block);
@@ -156,10 +160,10 @@ impl<R: Read> Tar<R> {
 
     /// Reads the current file's content and the padding after it.
     fn contents(&mut self, size: u64, mut take: impl FnMut(&[u8]) -> Result<(), Error>) -> Result<(), Error> {
-        let mut buffer = vec![0; PIECE.min(usize::try_from(size).unwrap_or(PIECE))];
+        let mut buffer = vec![0; CHUNK_BYTES.min(usize::try_from(size).unwrap_or(CHUNK_BYTES))];
         let mut left = size;
         while left > 0 {
-            let length = usize::try_from(left).unwrap_or(PIECE).min(PIECE);
+            let length = usize::try_from(left).unwrap_or(CHUNK_BYTES).min(CHUNK_BYTES);
             self.gzip.read_exact(&mut buffer[..length]).map_err(|error| decompression_error(&error))?;
             take(&buffer[..length])?;
             left -= length as u64;
@@ -171,8 +175,8 @@ impl<R: Read> Tar<R> {
     }
 
     /// Reads the next file into memory. The file must be called `name` and have at most `SMALL_FILE_LIMIT` bytes.
-    fn small(&mut self, name: &'static str) -> Result<Vec<u8>, Error> {
-        let size = self.enter(name)?;
+    fn read_small_file(&mut self, name: &'static str) -> Result<Vec<u8>, Error> {
+        let size = self.next_file(name)?;
         if size > SMALL_FILE_LIMIT {
             return Err(Error::Malformed(format!("{name} is too large ({size} bytes)")));
         }
@@ -288,7 +292,7 @@ mod tests {
 
     #[test]
     fn archive_round_trips() {
-        let large = vec![7; PIECE + 1];
+        let large = vec![7; CHUNK_BYTES + 1];
         let written = archive(&[b"ab", b"", b"c", &large]);
         let mut state = Vec::new();
         let meta = read(&*written, LIMIT, |piece| {
@@ -417,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_state_is_found_although_the_archives_sums_fit() {
+    fn damaged_state_is_detected_despite_matching_archive_checksums() {
         let mut store = Store::default();
         for number in 0..20 {
             let (key, value) = (format!("k{number}").into(), "value".into());

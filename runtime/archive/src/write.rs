@@ -24,7 +24,8 @@ pub fn write(image: &Image, out: impl Write) -> io::Result<Meta> {
     write_state((image.index, image.term), size, image.pieces(), out)
 }
 
-/// Writes an archive of a state that has `size` bytes and includes the log up to the entry at `index` and `term`.
+/// Writes an archive for a state of `size` bytes. `index` and `term` identify the last log entry that the state
+/// includes.
 ///
 /// # Errors
 /// Fails if writing to `out` fails, or if the chunks do not add up to `size` bytes.
@@ -77,7 +78,7 @@ fn append(tar: &mut tar::Builder<impl Write>, name: &str, size: u64, now: Durati
     tar.append(&header, from)
 }
 
-/// A reader over the chunks of an image that counts and hashes the bytes.
+/// A reader over an image's chunks. It counts and hashes the bytes as they are read.
 struct Hashed {
     pieces: Pieces,
     current: Bytes,

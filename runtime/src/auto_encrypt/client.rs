@@ -1,4 +1,5 @@
-//! The client agent's side: gets a certificate, and renews it for as long as the agent runs.
+//! The client side of `auto_encrypt`: obtains a certificate from the servers, and renews it for as long as the agent
+//! runs.
 
 use std::io;
 use std::net::SocketAddr;
@@ -26,10 +27,11 @@ use crate::tls::{ClusterKeys, Issued, PeerTls, explain};
 /// The timeout for connecting to a server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The interval at which the time of day is checked, and at which an unchanged failure is logged again.
+/// The interval between wall-clock checks in `wait`. This is also the interval between log lines for a repeated
+/// failure.
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Keeps `issued` supplied with a valid certificate. Never returns.
+/// Obtains a certificate, stores it in `issued`, and keeps renewing it. Never returns.
 pub(crate) async fn keep_certified(issued: Arc<Issued>, tls: PeerTls, keys: ClusterKeys, agent: Handle) {
     let client = Client { issued, tls, keys, agent };
     let (mut schedule, mut rng) = (Schedule::default(), Rng::seeded(random_seed()));
@@ -61,8 +63,8 @@ pub(crate) async fn keep_certified(issued: Arc<Issued>, tls: PeerTls, keys: Clus
     }
 }
 
-/// Sleeps for a while, or until the time of day has advanced as much. Certificates expire by the time of day, which also
-/// passes while the machine is suspended.
+/// Sleeps until `pause` has elapsed on either the monotonic clock or the wall clock. Certificates expire by the wall
+/// clock, which keeps advancing while the machine is suspended.
 async fn wait(pause: Duration) {
     let (deadline, due) = (Instant::now() + pause, time_of_day().map(|now| now + pause));
     while Instant::now() < deadline && due.is_none_or(|due| time_of_day() < Some(due)) {
@@ -78,7 +80,8 @@ struct Client {
 }
 
 impl Client {
-    /// Returns the servers that gossip knows, in the order in which to ask them.
+    /// Returns the addresses of the servers that gossip has discovered. The caller should try them in the returned
+    /// order.
     async fn servers(&self, rng: &mut Rng) -> Vec<SocketAddr> {
         match self.agent.call(Call::new(agent::Request::Members { wan: false })).await {
             Ok(Response::Members(members)) => servers(&members, &self.agent.view().config().datacenter, rng),
@@ -86,7 +89,8 @@ impl Client {
         }
     }
 
-    /// Asks the servers in turn until one issues a certificate. The error has the reason of each server.
+    /// Tries each server in order until one issues a certificate. If all fail, the error lists the reason for each
+    /// server.
     async fn request_from_any(&self, servers: &[SocketAddr]) -> Result<(SocketAddr, Duration), String> {
         let mut reasons = Vec::new();
         for server in servers {
@@ -100,7 +104,8 @@ impl Client {
         Err(reasons.join("; "))
     }
 
-    /// Gets a certificate for a new key, installs it, and returns its lifetime.
+    /// Generates a new key, obtains a certificate for it and installs the certificate. Returns the certificate's
+    /// lifetime.
     async fn request(&self, server: SocketAddr) -> Result<Duration, String> {
         let key = KeyPair::generate().map_err(|error| format!("cannot generate a key: {error}"))?;
         let answer = self.exchange(server, key.public_key_raw()).await.map_err(|error| match error.kind() {
@@ -116,7 +121,8 @@ impl Client {
         Ok(lifetime)
     }
 
-    /// Sends the request and returns the encoded answer. The token is sent only to a peer that has proved to be a server.
+    /// Sends the certificate request and returns the encoded response. The ACL token is sent only after the peer has
+    /// authenticated as a server.
     async fn exchange(&self, server: SocketAddr, public_key: &[u8]) -> io::Result<Vec<u8>> {
         let (connector, name) = self.tls.entrance_connector().ok_or_else(|| io::Error::other("ca_file is not set"))?;
         let mut stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(server)).await??;

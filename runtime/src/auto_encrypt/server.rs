@@ -1,4 +1,4 @@
-//! The server's side: answers one certificate request per connection.
+//! The server side of `auto_encrypt`: handles one certificate request per connection.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -27,13 +27,13 @@ pub(crate) struct Issuer {
 }
 
 impl Issuer {
-    /// Returns the issuer of a server, or `None` if the server issues no certificates.
+    /// Creates the issuer, or returns `None` if this server does not issue certificates.
     pub(crate) fn new(tls: &PeerTls, keys: &ClusterKeys, agent: &Handle) -> Option<Arc<Self>> {
         let (authority, rate) = (tls.authority()?, Mutex::default());
         Some(Arc::new(Self { authority, tls: tls.clone(), keys: keys.clone(), agent: agent.clone(), rate }))
     }
 
-    /// Serves a connection that begins with [`ENTRANCE`](super::ENTRANCE), and closes it.
+    /// Handles a connection whose first byte is [`ENTRANCE`](super::ENTRANCE), then closes the connection.
     pub(crate) async fn serve(&self, stream: TcpStream, from: SocketAddr) {
         let late = |_| Err(format!("the exchange did not finish within {TIMEOUT:?}"));
         if let Err(why) = timeout(TIMEOUT, self.exchange(stream, from)).await.unwrap_or_else(late) {
@@ -57,9 +57,14 @@ impl Issuer {
 
     async fn issue(&self, request: &[u8], secret: &[u8; 32], from: SocketAddr) -> Result<Answer, String> {
         let request = CertificateRequest::decode(request)?;
-        // A certificate opens the same ports as the gossip key, so it must not be a way around that key.
+        // A certificate grants the same access to ports that the gossip key grants. The client must therefore prove
+        // that it already has the key.
         if !self.keys.accepts_proofs(secret, &request.key_proofs) {
-            return Err("the client agent does not have the cluster's gossip key: set encrypt".to_owned());
+            return Err(
+                "the client agent does not have the cluster's gossip key: set `encrypt` to that key in the client \
+                 agent's configuration"
+                    .to_owned(),
+            );
         }
         let (datacenter, domain) = self.tls.name_parts();
         let names = request.names(datacenter, domain)?;

@@ -1,7 +1,7 @@
-//! Commands in containers, by way of the Docker engine: create the command, start it, read its output until it ends,
-//! and then ask for its exit code.
+//! Runs Docker checks through the Docker Engine API. A check creates and starts an exec instance in the container. It
+//! then reads the command's output to the end, and queries the exit code.
 //!
-//! The engine has no means to end a command that takes too long. The runner stops reading, and the command runs on.
+//! The API cannot kill a command. When a check times out, the runner stops reading and the command keeps running.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,31 +27,31 @@ use crate::resolve::Resolver;
 use crate::task_tracker::TaskTracker;
 use crate::tls::{Files, Material};
 
-/// Socket of the engine, unless `DOCKER_HOST` names another.
+/// The Docker daemon's socket, unless `DOCKER_HOST` overrides it.
 const SOCKET: &str = "/var/run/docker.sock";
 
-/// Shell for commands given as a line, if the check names none.
+/// The shell that runs a command line if the check does not specify one.
 const SHELL: &str = "/bin/sh";
 
-/// Longest response of the engine, except for a command's output.
+/// The maximum size of a response from the Docker daemon. Does not apply to a command's output.
 const ANSWER_BYTES: usize = 64 << 10;
 
-/// Pause before the engine is asked again whether a command whose output has ended has exited.
-const AGAIN_AFTER: Duration = Duration::from_millis(50);
+/// The interval for polling the daemon for a command's exit code. Polling starts when the command's output has ended.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Client of the Docker engine. Clones are cheap.
+/// A client for the Docker Engine API. Cloning is cheap.
 #[derive(Clone)]
 pub(super) struct Docker {
     tasks: TaskTracker,
     resolver: Resolver,
     endpoint: Arc<Result<Endpoint, String>>,
-    /// Certificates for an engine that is reached by TLS.
+    /// The TLS configuration, if the connection to the daemon uses TLS.
     tls: Option<Arc<ClientConfig>>,
-    /// Version of the API, such as `1.44`; `None` for the engine's newest.
+    /// The API version, such as `1.44`. If `None`, the client uses the newest version that the daemon supports.
     version: Option<String>,
 }
 
-/// Address of the engine.
+/// The address of the Docker daemon.
 #[derive(Debug, PartialEq)]
 enum Endpoint {
     Unix(PathBuf),
@@ -59,8 +59,9 @@ enum Endpoint {
 }
 
 impl Docker {
-    /// Returns a client of the engine that `DOCKER_HOST` names, or else of this machine's. With `DOCKER_TLS_VERIFY` it is
-    /// reached by TLS, with the certificates in `DOCKER_CERT_PATH`. `DOCKER_API_VERSION` chooses a version of the API.
+    /// Creates a client for the daemon at `DOCKER_HOST`, or for the local daemon if that variable is unset.
+    /// `DOCKER_TLS_VERIFY` enables TLS with the certificates in `DOCKER_CERT_PATH`. `DOCKER_API_VERSION` selects the
+    /// API version.
     pub(super) fn from_env(tasks: TaskTracker, resolver: Resolver) -> Self {
         let variable = |name| std::env::var(name).unwrap_or_default();
         let (host, version) = (variable("DOCKER_HOST"), variable("DOCKER_API_VERSION"));
@@ -102,8 +103,8 @@ impl Docker {
         let started = self.ask(Method::POST, &format!("{base}/exec/{id}/start"), Some(&how)).await;
         let mut started = started.map_err(failed("start"))?;
         let (mut demux, mut tail) = (Demux::default(), Tail::default());
-        let read = started.read(|piece| {
-            demux.feed(piece, &mut tail);
+        let read = started.read(|chunk| {
+            demux.feed(chunk, &mut tail);
             true
         });
         read.await.map_err(|error| failed("start")(with_cause(&error)))?;
@@ -114,14 +115,15 @@ impl Docker {
                 self.ask(Method::GET, &format!("{base}/exec/{id}/json"), None).await.map_err(failed("inspect"))?;
             let state = parsed(state).await.map_err(failed("inspect"))?;
             match (&state["Running"], state["ExitCode"].as_i64()) {
-                (Value::Bool(true), _) => tokio::time::sleep(AGAIN_AFTER).await,
+                (Value::Bool(true), _) => tokio::time::sleep(EXIT_POLL_INTERVAL).await,
                 (_, Some(code)) => return Ok(tail.exited(i32::try_from(code).ok())),
                 (_, None) => return Err(failed("inspect")("the response has no exit code".to_owned())),
             }
         }
     }
 
-    /// Returns the beginning of all paths. The engine tells its newest version; one that tells none needs none.
+    /// Returns the version prefix for API paths, such as `/v1.44`. If no version is configured, queries the daemon for
+    /// the newest version that it supports. The prefix is empty if the daemon reports no version.
     async fn base(&self) -> Result<String, String> {
         let version = match &self.version {
             Some(version) => Some(version.clone()),
@@ -134,7 +136,7 @@ impl Docker {
         Ok(version.map(|version| format!("/v{version}")).unwrap_or_default())
     }
 
-    /// Sends a request, and waits for the head of a successful response.
+    /// Sends a request and waits for the response headers. Fails unless the status is 2xx.
     async fn ask(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Answer, String> {
         let mut request = hyper::Request::new(Full::new(Bytes::new()));
         *request.method_mut() = method;
@@ -151,7 +153,7 @@ impl Docker {
         if status.is_success() {
             return Ok(answer);
         }
-        let body = answer.beginning(ANSWER_BYTES).await.unwrap_or_default();
+        let body = answer.read_up_to(ANSWER_BYTES).await.unwrap_or_default();
         let why = serde_json::from_slice::<Value>(&body).ok();
         let why = why.and_then(|why| Some(why["message"].as_str()?.to_owned()));
         Err(why.unwrap_or_else(|| format!("{status}: {}", String::from_utf8_lossy(&body).trim())))
@@ -176,7 +178,8 @@ impl Docker {
     }
 }
 
-/// Loads the certificates for an engine, with the names that Docker gives them.
+/// Loads the TLS certificates for connecting to the daemon. The files in `directory` must have Docker's standard names.
+/// If `directory` is empty, the `.docker` directory under `home` is used.
 fn certificates(directory: &str, home: &str) -> Result<Arc<ClientConfig>, String> {
     let directory = if directory.is_empty() { Path::new(home).join(".docker") } else { directory.into() };
     let file = |name: &str| Some(directory.join(name)).filter(|file| file.exists());
@@ -194,8 +197,9 @@ fn endpoint(host: &str) -> Result<Endpoint, String> {
         return Ok(Endpoint::Unix(path.into()));
     }
     let address = host.strip_prefix("tcp://").and_then(|address| address.trim_end_matches('/').rsplit_once(':'));
-    let (name, port) = address.ok_or_else(|| format!("DOCKER_HOST must begin with unix:// or tcp://, not {host:?}"))?;
-    let port = port.parse().map_err(|_| format!("DOCKER_HOST has no port: {host:?}"))?;
+    let (name, port) =
+        address.ok_or_else(|| format!("DOCKER_HOST must be unix://PATH or tcp://HOST:PORT, not {host:?}"))?;
+    let port = port.parse().map_err(|_| format!("DOCKER_HOST does not have a valid port: {host:?}"))?;
     Ok(Endpoint::Tcp(name.trim_start_matches('[').trim_end_matches(']').to_owned(), port))
 }
 
@@ -204,12 +208,12 @@ fn escaped(part: &str) -> String {
 }
 
 async fn parsed(mut answer: Answer) -> Result<Value, String> {
-    let body = answer.beginning(ANSWER_BYTES).await.map_err(|error| with_cause(&error))?;
+    let body = answer.read_up_to(ANSWER_BYTES).await.map_err(|error| with_cause(&error))?;
     serde_json::from_slice(&body).map_err(|error| format!("the response is not valid JSON: {error}"))
 }
 
-/// Demultiplexer of the stream in which the engine sends a command's outputs: pieces, each after a header of eight
-/// bytes that names the output and, in the last four of them, the piece's length.
+/// Decodes the multiplexed stream in which Docker sends a command's stdout and stderr. Each chunk has an eight-byte
+/// header. The header identifies the output stream, and its last four bytes hold the chunk's length.
 #[derive(Debug, Default)]
 struct Demux {
     head: Vec<u8>,
@@ -222,14 +226,14 @@ impl Demux {
     fn feed(&mut self, mut bytes: &[u8], tail: &mut Tail) {
         while !bytes.is_empty() {
             let wanted = if self.left > 0 { self.left } else { Self::HEAD - self.head.len() };
-            let (piece, rest) = bytes.split_at(wanted.min(bytes.len()));
+            let (chunk, rest) = bytes.split_at(wanted.min(bytes.len()));
             bytes = rest;
             if self.left > 0 {
-                tail.push(piece);
-                self.left -= piece.len();
+                tail.push(chunk);
+                self.left -= chunk.len();
                 continue;
             }
-            self.head.extend_from_slice(piece);
+            self.head.extend_from_slice(chunk);
             if let Some(length) = self.head[..].last_chunk().filter(|_| self.head.len() == Self::HEAD) {
                 self.left = u32::from_be_bytes(*length) as usize;
                 self.head.clear();

@@ -1,4 +1,4 @@
-//! One request and its response over HTTP/1.1, on a connection of their own.
+//! Performs a single HTTP/1.1 request on a dedicated connection, for HTTP and Docker checks.
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -11,18 +11,18 @@ use tokio::task::AbortHandle;
 
 use crate::task_tracker::TaskTracker;
 
-/// Most header fields of a response. The length of its head is the limit in practice.
+/// The maximum number of response headers. In practice, a response reaches the `HEAD_BYTES` limit first.
 const HEADERS: usize = 4096;
 
-/// Longest head of a response.
+/// The maximum combined size of a response's status line and headers.
 const HEAD_BYTES: usize = 64 << 10;
 
-/// Connection for one exchange.
+/// A connection that carries one request and its response.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// Response whose body is still to come. Dropping it closes the connection.
+/// A response whose body has not been read yet. Dropping the response closes the connection.
 pub(super) struct Answer {
     pub(super) response: Response<Incoming>,
     connection: AbortHandle,
@@ -34,7 +34,7 @@ impl Drop for Answer {
     }
 }
 
-/// Aborts a connection's task, unless a response has taken it over.
+/// A guard that aborts a connection's task when the guard is dropped. Removing the abort handle disarms the guard.
 pub(super) struct Guard(pub(super) Option<AbortHandle>);
 
 impl Drop for Guard {
@@ -45,7 +45,7 @@ impl Drop for Guard {
     }
 }
 
-/// Sends a request and waits for the head of its response.
+/// Sends a request and waits for the response headers.
 pub(super) async fn exchange(
     tasks: &TaskTracker,
     stream: Box<dyn Stream>,
@@ -65,11 +65,11 @@ pub(super) async fn exchange(
 }
 
 impl Answer {
-    /// Passes the body on piece by piece, until `take` returns false.
+    /// Passes each chunk of the body to `take`, until the body ends or `take` returns `false`.
     pub(super) async fn read(&mut self, mut take: impl FnMut(&[u8]) -> bool) -> hyper::Result<()> {
         while let Some(frame) = self.response.body_mut().frame().await {
-            if let Ok(piece) = frame?.into_data()
-                && !take(&piece)
+            if let Ok(chunk) = frame?.into_data()
+                && !take(&chunk)
             {
                 break;
             }
@@ -77,11 +77,11 @@ impl Answer {
         Ok(())
     }
 
-    /// Returns the beginning of the body, up to a limit.
-    pub(super) async fn beginning(&mut self, limit: usize) -> hyper::Result<Vec<u8>> {
+    /// Reads and returns up to `limit` bytes of the body.
+    pub(super) async fn read_up_to(&mut self, limit: usize) -> hyper::Result<Vec<u8>> {
         let mut body = Vec::new();
-        self.read(|piece| {
-            body.extend_from_slice(&piece[..piece.len().min(limit - body.len())]);
+        self.read(|chunk| {
+            body.extend_from_slice(&chunk[..chunk.len().min(limit - body.len())]);
             body.len() < limit
         })
         .await?;

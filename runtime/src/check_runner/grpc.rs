@@ -1,6 +1,7 @@
-//! gRPC checks: whether a server says by its health service that it serves.
+//! Runs gRPC checks, which query a server's standard health service, and HTTP/2 ping checks.
 //!
-//! Question and answer are messages of one field each (`grpc.health.v1.Health/Check`), which need no generated code.
+//! The request and the response of `grpc.health.v1.Health/Check` have only one field each, so this module encodes them
+//! without generated code.
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
@@ -18,29 +19,29 @@ use crate::task_tracker::TaskTracker;
 
 const PATH: &str = "/grpc.health.v1.Health/Check";
 
-/// Longest answer.
+/// The maximum size of a response body.
 const ANSWER_BYTES: usize = 4 << 10;
 
-/// Length of the head of a message: whether it is compressed, and its length.
+/// The size of a gRPC message header, which holds a compression flag and the message length.
 const HEAD_BYTES: usize = 5;
 
-/// Answers of the health service.
+/// The `ServingStatus` values that the health service returns.
 const SERVING: u64 = 1;
 const NOT_SERVING: u64 = 2;
 
-/// What to ask.
+/// The target and TLS options of a gRPC or HTTP/2 ping check.
 pub(super) struct Question<'a> {
-    /// Host and port.
+    /// The server's host and port.
     pub(super) address: &'a str,
-    /// Name of the service; empty for the whole server.
+    /// The name of the service to check, or an empty string to check the whole server.
     pub(super) service: &'a str,
     pub(super) tls: bool,
     pub(super) skip_verify: bool,
-    /// Name that the server's certificate must have; empty for the host.
+    /// The name to verify in the server's certificate. If empty, the host is used.
     pub(super) server_name: &'a str,
 }
 
-/// Runs the tasks of a connection.
+/// An executor that runs hyper's connection tasks on the `TaskTracker`.
 #[derive(Clone)]
 struct Executor(TaskTracker);
 
@@ -50,7 +51,7 @@ impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Execut
     }
 }
 
-/// Asks a server. Dropping the future closes the connection.
+/// Queries a server's gRPC health service. Dropping the future closes the connection.
 pub(super) async fn ask(tasks: &TaskTracker, resolver: &Resolver, tls: &Tls, question: Question<'_>) -> CheckResult {
     match try_ask(tasks, resolver, tls, &question).await {
         Ok(()) => CheckResult::Connected,
@@ -58,7 +59,7 @@ pub(super) async fn ask(tasks: &TaskTracker, resolver: &Resolver, tls: &Tls, que
     }
 }
 
-/// Sends a ping of HTTP/2, and waits for its answer.
+/// Sends an HTTP/2 ping and waits for the acknowledgement.
 pub(super) async fn ping(resolver: &Resolver, tls: &Tls, question: Question<'_>) -> CheckResult {
     let answered = async {
         let (stream, _) = connect(resolver, tls, &question).await?;
@@ -75,7 +76,7 @@ pub(super) async fn ping(resolver: &Resolver, tls: &Tls, question: Question<'_>)
     answered.await.map_or_else(failed, |()| CheckResult::Connected)
 }
 
-/// Opens a connection for HTTP/2. Also returns its host and port, as a URL has them.
+/// Opens a connection for HTTP/2. Returns the stream and the URL authority (host and port).
 async fn connect(resolver: &Resolver, tls: &Tls, question: &Question<'_>) -> Result<(Box<dyn Stream>, String), String> {
     let (host, port) = tcp::split(question.address).await.map_err(str::to_owned)?;
     let stream = tcp::connect(resolver, host, port).await?;
@@ -104,7 +105,7 @@ async fn try_ask(tasks: &TaskTracker, resolver: &Resolver, tls: &Tls, question: 
     if !response.status().is_success() {
         return Err(format!("the server responded with HTTP status {}", response.status()));
     }
-    // An answer without a message has its status at the beginning.
+    // A response without a message carries its status in the headers instead of the trailers.
     fail_by_status(response.headers())?;
     let mut body = response.into_body();
     let mut answer = Vec::new();
@@ -127,7 +128,7 @@ async fn try_ask(tasks: &TaskTracker, resolver: &Resolver, tls: &Tls, question: 
     }
 }
 
-/// Returns the question as gRPC sends it.
+/// Encodes the health check request for `service` as a gRPC message.
 fn message(service: &str) -> Bytes {
     let mut field = Vec::new();
     if !service.is_empty() {
@@ -144,7 +145,8 @@ fn message(service: &str) -> Bytes {
     [&[0], &length.to_be_bytes()[..], &field].concat().into()
 }
 
-/// Returns the number of the state in an answer. The default, 0, is not sent.
+/// Decodes the serving status from a response, or returns `None` if the response is malformed. An empty message means
+/// status 0, because protobuf omits default values.
 fn status(answer: &[u8]) -> Option<u64> {
     let (head, message) = answer.split_at_checked(HEAD_BYTES)?;
     if head[0] != 0 || u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize != message.len() {
@@ -157,7 +159,7 @@ fn status(answer: &[u8]) -> Option<u64> {
     }
 }
 
-/// Returns the error that a server names by its status, in a head or in trailers.
+/// Returns an error if the headers or trailers contain a nonzero `grpc-status`.
 fn fail_by_status(headers: &HeaderMap) -> Result<(), String> {
     let text = |name: &str| headers.get(name).map(HeaderValue::as_bytes).map(String::from_utf8_lossy);
     match text("grpc-status").as_deref() {
@@ -186,7 +188,7 @@ mod tests {
     use super::*;
     use crate::process::testing::tasks;
 
-    /// Answers for the service `pay` that it serves, and for others that it does not.
+    /// Reports the service `pay` as serving, names that end in `?` as not found, and all others as not serving.
     async fn serve(
         request: Request<Incoming>,
     ) -> Result<Response<http_body_util::combinators::BoxBody<Bytes, Infallible>>, Infallible> {
@@ -224,13 +226,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_is_asked_for_its_health() {
+    async fn grpc_check_reports_the_serving_status() {
         let ((address, _running), (tasks, _end, _inbox)) = (server().await, tasks());
         let ask_for = async |address: &str, service: &str| {
             let question = Question { address, service, tls: false, skip_verify: false, server_name: "" };
             ask(&tasks, &Resolver::new(), &Tls::default(), question).await
         };
-        // The server is not told the zone, with which it would have no valid name.
+        // The IPv6 zone must be left out of the request, where it would make the authority invalid.
         let zoned = format!("[::ffff:127.0.0.1%lo]:{}", address.port());
         for address in [zoned, format!(":{}", address.port())] {
             assert_eq!(ask_for(&address, "pay").await, CheckResult::Connected, "{address}");
@@ -245,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_have_the_form_of_grpc() {
+    fn messages_use_the_grpc_wire_format() {
         assert_eq!(&*message(""), [0; 5]);
         assert_eq!(&*message("ab"), [0, 0, 0, 0, 4, 0x0A, 2, b'a', b'b']);
         assert_eq!(message(&"x".repeat(300)).len(), 5 + 3 + 300);
@@ -253,7 +255,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn ping_passes_only_where_http2_is_spoken() {
+    async fn ping_passes_only_if_the_server_supports_http2() {
         for speaks in [true, false] {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap().to_string();

@@ -1,5 +1,5 @@
-//! HTTP checks: plain HTTP, and HTTPS with the certificates that this system trusts. Redirects are followed, and proxies
-//! used, as by Go's client, which Consul has.
+//! Runs HTTP and HTTPS checks. HTTPS uses the system's trusted certificates. Redirects and proxies are handled as in
+//! Go's HTTP client, which Consul uses.
 
 mod download;
 mod go_url;
@@ -28,23 +28,23 @@ use go_url::GoUrl;
 use proxy::Proxies;
 pub(super) use tls::{Tls, handshake, name_of};
 
-/// Most requests in a row, each but the last one answered by a redirect.
+/// The maximum number of requests in a redirect chain, including the first.
 const REQUESTS: usize = 10;
 
-/// Request of a check.
+/// The request that an HTTP check sends.
 pub(super) struct Request {
     pub(super) url: String,
     pub(super) method: String,
     pub(super) header: BTreeMap<String, Vec<String>>,
     pub(super) body: String,
     pub(super) tls_skip_verify: bool,
-    /// Name that the server's certificate must have; empty for the URL's host.
+    /// The name to verify in the server's certificate. If empty, the URL's host is used.
     pub(super) server_name: String,
-    /// Whether a redirect is the answer.
+    /// Whether to treat a redirect as the final response instead of following it.
     pub(super) keeps_redirects: bool,
 }
 
-/// HTTP client of the checks. Each request has a connection of its own. Clones are cheap.
+/// The HTTP client for health checks. Each request uses a new connection. Cloning is cheap.
 #[derive(Clone)]
 pub(crate) struct Client {
     tasks: TaskTracker,
@@ -53,11 +53,11 @@ pub(crate) struct Client {
     proxies: Arc<Proxies>,
 }
 
-/// How the servers of a check are reached by TLS.
-struct Manner {
+/// The options for verifying server certificates in a check.
+struct TlsOptions {
     /// Whether to accept any certificate.
     skip_verify: bool,
-    /// Name that their certificates must have; empty for the host of each URL.
+    /// The name to verify in each server's certificate. If empty, the host of the current URL is used.
     server_name: String,
 }
 
@@ -66,7 +66,7 @@ struct Manner {
 struct Step {
     method: Method,
     url: GoUrl,
-    /// `Host`, if it differs from the URL's.
+    /// The value of the `Host` header, if it overrides the URL's host.
     host: Option<HeaderValue>,
     headers: HeaderMap,
     body: Bytes,
@@ -77,16 +77,16 @@ impl Client {
         Self { tasks, resolver, tls: Tls::default(), proxies: Arc::new(Proxies::from_env()) }
     }
 
-    /// Returns the TLS configurations, for other kinds of checks.
+    /// Returns the TLS configurations, which other kinds of checks also use.
     pub(super) const fn tls(&self) -> &Tls {
         &self.tls
     }
 
-    /// Sends a request, and follows its redirects. A server that takes too long to send its response's body counts as
-    /// having answered.
+    /// Sends a request, and follows redirects unless they are disabled. A timeout while reading the body is not a
+    /// failure. In that case, the result contains the status and the part of the body received so far.
     pub(super) async fn ask(&self, request: Request, deadline: Instant) -> CheckResult {
         let what = format!("{} {:?}", titled(&request.method), request.url);
-        let by = Manner { skip_verify: request.tls_skip_verify, server_name: request.server_name.clone() };
+        let by = TlsOptions { skip_verify: request.tls_skip_verify, server_name: request.server_name.clone() };
         let asked = async {
             match request.keeps_redirects {
                 true => self.send(&Step::first(request)?, &by).await,
@@ -105,8 +105,8 @@ impl Client {
             None => status.canonical_reason().unwrap_or_default().to_owned(),
         };
         let mut body = Tail::default();
-        let reading = answer.read(|piece| {
-            body.push(piece);
+        let reading = answer.read(|chunk| {
+            body.push(chunk);
             true
         });
         match timeout_at(deadline, reading).await {
@@ -117,7 +117,7 @@ impl Client {
         CheckResult::Answered { status: status.as_u16(), reason, body: body.into_last() }
     }
 
-    async fn follow(&self, mut step: Step, by: &Manner) -> Result<Answer, String> {
+    async fn follow(&self, mut step: Step, by: &TlsOptions) -> Result<Answer, String> {
         for _ in 0..REQUESTS {
             let answer = self.send(&step, by).await?;
             let Some(next) = step.redirected(answer.response.status(), answer.response.headers())? else {
@@ -128,9 +128,9 @@ impl Client {
         Err(format!("stopped after {REQUESTS} redirects"))
     }
 
-    async fn send(&self, step: &Step, by: &Manner) -> Result<Answer, String> {
+    async fn send(&self, step: &Step, by: &TlsOptions) -> Result<Answer, String> {
         let stream = self.connect(&step.url, by).await?;
-        // A proxy wants the whole URL, unless it only connects.
+        // An HTTP proxy needs the absolute URL, unless it only tunnels the connection.
         let proxy = self.proxies.of_url(&step.url);
         let proxy = proxy.filter(|proxy| step.url.scheme() == "http" && proxy::makes_requests(proxy));
         let mut target = step.url.target();
@@ -153,7 +153,7 @@ impl Client {
         exchange(&self.tasks, stream, request).await.map_err(|error| with_cause(&error))
     }
 
-    async fn connect(&self, url: &GoUrl, by: &Manner) -> Result<Box<dyn Stream>, String> {
+    async fn connect(&self, url: &GoUrl, by: &TlsOptions) -> Result<Box<dyn Stream>, String> {
         let is_tls = match url.scheme() {
             "http" => false,
             "https" => true,
@@ -163,7 +163,7 @@ impl Client {
         let stream: Box<dyn Stream> = match self.proxies.of_url(url) {
             None => Box::new(tcp::connect(&self.resolver, host, port).await?),
             Some(proxy) => {
-                // The proxy may read addresses by other rules.
+                // Validate the host here, because the proxy may parse addresses differently.
                 Host::parse(host).map_err(|error| format!("host {host}: {error}"))?;
                 proxy::connect(&self.resolver, &self.tls, proxy, (host, port), !is_tls).await?
             }
@@ -177,7 +177,7 @@ impl Client {
 }
 
 impl Step {
-    /// Returns the first request, as the check defines it.
+    /// Builds the first request from the check's definition.
     fn first(request: Request) -> Result<Self, String> {
         let method = if request.method.is_empty() { "GET" } else { &request.method };
         let method = Method::from_bytes(method.as_bytes()).map_err(|_| "invalid method".to_owned())?;
@@ -194,7 +194,7 @@ impl Step {
                 }
             }
         }
-        // These headers belong to the connection, so the check cannot set them.
+        // These headers control the message framing, so a check cannot override them.
         for own in [header::CONTENT_LENGTH, header::TRANSFER_ENCODING] {
             headers.remove(own);
         }
@@ -212,12 +212,12 @@ impl Step {
     }
 }
 
-/// Returns the `Authorization` header for the user and password in a URL.
+/// Returns the `Authorization` header value for the user name and password in `url`, if any.
 fn credentials(url: &GoUrl) -> Option<HeaderValue> {
     HeaderValue::from_str(url.credentials()?).ok()
 }
 
-/// Returns a method as Go writes it in its errors.
+/// Capitalizes an HTTP method as Go does in its error messages, for example `Get`.
 fn titled(method: &str) -> String {
     match method.split_at_checked(1) {
         Some((first, rest)) => first.to_owned() + &rest.to_lowercase(),

@@ -1,8 +1,8 @@
-//! Runs the agent's checks and reports their results. The core decides what a result means for the health of a service
-//! or node.
+//! Runs the agent's health checks and reports their results to the engine. The engine decides what each result means
+//! for the health of a service or node.
 //!
-//! Each check runs in a task of its own. A check that times out, is cancelled, or is still running when the agent stops
-//! is dropped with all that it holds: connections, and whole process groups.
+//! Each check runs in a separate task. The check is dropped if it times out, is cancelled, or is still running when the
+//! agent stops. Dropping a check closes its connections and kills its process group.
 
 mod docker;
 mod exchange;
@@ -29,19 +29,19 @@ use docker::Docker;
 pub(crate) use http::Client as HttpClient;
 use http::{Client, Request};
 
-/// Most checks that run at the same time. The agent's own limits are far below.
-const AT_ONCE: usize = 4096;
+/// The maximum number of concurrent checks. The engine's own limits are much lower.
+const MAX_CONCURRENT_CHECKS: usize = 4096;
 
-/// Longest timeout of a check.
+/// The maximum timeout for a check.
 const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
-/// Checks that are running.
+/// Starts health checks and tracks the ones that are running.
 pub(crate) struct CheckRunner {
     tools: Tools,
     running: HashMap<CheckRunId, AbortHandle>,
 }
 
-/// Clients that checks share. Clones are cheap.
+/// The clients shared by all checks. Cloning is cheap.
 #[derive(Clone)]
 struct Tools {
     tasks: TaskTracker,
@@ -58,12 +58,16 @@ impl CheckRunner {
         Self { tools: Tools { tasks, resolver, client, docker }, running: HashMap::new() }
     }
 
-    /// Starts a check. The agent receives its result.
+    /// Starts a check. The result is sent to the agent as `Input::CheckDone`.
     pub(crate) fn start(&mut self, check: CheckRun) {
         let (id, tools) = (check.id, self.tools.clone());
-        if self.running.len() >= AT_ONCE {
-            tracing::warn!("skipped a health check: the limit of {AT_ONCE} concurrent checks has been reached");
-            let reason = format!("the check was not run: the limit of {AT_ONCE} concurrent checks has been reached");
+        if self.running.len() >= MAX_CONCURRENT_CHECKS {
+            tracing::warn!(
+                "skipped a health check: the limit of {MAX_CONCURRENT_CHECKS} concurrent checks has been reached"
+            );
+            let reason = format!(
+                "the check was not run: the limit of {MAX_CONCURRENT_CHECKS} concurrent checks has been reached"
+            );
             return self.tools.tasks.send(Input::CheckDone { id, finding: CheckResult::Failed { reason } });
         }
         let handle = self.tools.tasks.spawn(async move {
@@ -75,14 +79,14 @@ impl CheckRunner {
         }
     }
 
-    /// Cancels a check. The agent does not receive a result that is already there.
+    /// Cancels a check. If its result is already queued, the result is not delivered to the agent.
     pub(crate) fn cancel(&mut self, id: CheckRunId) {
         if let Some(handle) = self.running.remove(&id) {
             handle.abort();
         }
     }
 
-    /// Removes a check that has ended. Returns whether the agent still wants its result.
+    /// Removes a finished check. Returns `false` if the check was cancelled and its result should be discarded.
     pub(crate) fn ended(&mut self, id: CheckRunId) -> bool {
         self.running.remove(&id).is_some()
     }
@@ -124,9 +128,9 @@ impl Tools {
     }
 }
 
-/// Runs something as a check is run, outside of an agent. Must be called within a tokio runtime.
+/// Runs a single check without an agent and returns the result. Must be called within a tokio runtime.
 pub async fn run_once(question: CheckKind, timeout: Duration) -> CheckResult {
-    // Nobody is told of the result but the caller.
+    // The result is returned directly, so the event channel needs no receiver.
     let (events, _) = std::sync::mpsc::channel();
     let (tasks, _end) = TaskTracker::new(tokio::runtime::Handle::current(), events);
     CheckRunner::new(tasks).tools.ask(CheckRun { id: CheckRunId(0), question, timeout }).await

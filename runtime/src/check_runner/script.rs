@@ -1,5 +1,5 @@
-//! Script checks: the exit code and the end of the output are the result. On a timeout or when the check is cancelled,
-//! its whole process group is killed. See [`crate::process`] for what belongs to a command.
+//! Runs script checks. The result consists of the exit code and the tail of the output. If the check times out or is
+//! cancelled, its whole process group is killed. See [`crate::process`] for which processes belong to a command.
 
 use std::io;
 
@@ -16,7 +16,7 @@ use crate::task_tracker::TaskTracker;
 /// Size of the read buffer.
 const READ_BYTES: usize = 16 << 10;
 
-/// Runs a command and waits until it ends. Dropping the future kills the command.
+/// Runs a command and waits for it to exit. Dropping the future kills the command.
 pub(super) async fn run(tasks: &TaskTracker, command: &Command) -> CheckResult {
     let shell = shell();
     let outcome = match words_of(command, &shell) {
@@ -29,7 +29,7 @@ pub(super) async fn run(tasks: &TaskTracker, command: &Command) -> CheckResult {
     outcome.unwrap_or_else(|error| CheckResult::Failed { reason: describe(&error) })
 }
 
-/// Returns the program and its arguments.
+/// Returns the program and its arguments, or `None` if the command is an empty argument list.
 fn words_of<'a>(command: &'a Command, shell: &'a str) -> Option<Vec<&'a str>> {
     match command {
         Command::Shell(line) => Some(vec![shell, "-c", line]),
@@ -74,7 +74,7 @@ mod tests {
         assert_eq!(run_line(both).await, exited(Some(2), "out 1\nerr 1\nout 2\nerr 2\nout 3\nerr 3\n"));
         assert_eq!(run_line("kill -9 $$").await, exited(None, ""));
         assert_eq!(run_line("cat; echo no input").await, exited(Some(0), "no input\n"));
-        // The command runs on without its output.
+        // The runner waits for the exit code even after the command has closed its output.
         assert_eq!(run_line("exec >/dev/null 2>&1; sleep 0.1; exit 5").await, exited(Some(5), ""));
     }
 
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn long_output_keeps_its_end() {
+    async fn long_output_is_truncated_to_its_tail() {
         let CheckResult::Exited { code, output, total } = run_line("head -c 1048576 /dev/zero; echo end").await else {
             panic!("it did not end")
         };

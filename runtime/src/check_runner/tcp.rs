@@ -1,4 +1,5 @@
-//! TCP checks: whether an address accepts connections.
+//! Runs TCP checks, which test whether an address accepts connections. Other kinds of checks also use this module to
+//! parse addresses and to connect.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,17 +15,17 @@ use super::http::{Tls, name_of};
 use crate::error::describe;
 use crate::resolve::Resolver;
 
-/// Wait for an address of a host before the next one is tried in parallel.
-const NEXT_AFTER: Duration = Duration::from_millis(300);
+/// The head start of each connection attempt. After this delay, the host's next address is tried in parallel.
+const FALLBACK_DELAY: Duration = Duration::from_millis(300);
 
-/// Most addresses of a host that are tried.
+/// The maximum number of addresses to try for one host.
 const ADDRESSES: usize = 16;
 
-/// File with the ports of services. Small systems have none.
+/// The file that maps service names to ports. Minimal systems may not have this file.
 const SERVICES: &str = "/etc/services";
 
-/// Ports that Go knows without it.
-const USUAL_PORTS: [(&str, u16); 12] = [
+/// The service names that Go resolves even without `/etc/services`.
+const WELL_KNOWN_PORTS: [(&str, u16); 12] = [
     ("domain", 53),
     ("ftp", 21),
     ("http", 80),
@@ -39,7 +40,7 @@ const USUAL_PORTS: [(&str, u16); 12] = [
     ("ftps", 990),
 ];
 
-/// Connects to an address, by TLS if the check wants that, and closes the connection.
+/// Connects to an address, performs a TLS handshake if the check requires one, and closes the connection.
 pub(super) async fn ask(resolver: &Resolver, tls: &Tls, address: &str, by: &Connection) -> CheckResult {
     let connected = async {
         let (host, port) = split(address).await.map_err(|reason| format!("dial tcp: address {address}: {reason}"))?;
@@ -52,8 +53,9 @@ pub(super) async fn ask(resolver: &Resolver, tls: &Tls, address: &str, by: &Conn
     connected.await.map_or_else(|reason| CheckResult::Failed { reason }, |()| CheckResult::Connected)
 }
 
-/// Connects to whichever of a host's addresses answers first. The addresses are tried in the system's order, each a
-/// little after the one before, or at once if that has failed. An error is a sentence.
+/// Connects to a host through whichever of its addresses responds first. Addresses are tried in the resolver's order.
+/// The next attempt starts after `FALLBACK_DELAY`, or as soon as an earlier attempt fails. On failure, returns a
+/// message for the check's output.
 pub(super) async fn connect(resolver: &Resolver, host: &str, port: u16) -> Result<TcpStream, String> {
     let endpoints = resolver.endpoints(host, port).await;
     let endpoints = endpoints.map_err(|error| format!("dial tcp: lookup {host}: {}", describe(&error)))?;
@@ -69,14 +71,14 @@ async fn race(endpoints: impl Iterator<Item = SocketAddr>) -> Result<TcpStream, 
         if let Some(to) = waiting.next() {
             attempts.spawn(async move { TcpStream::connect(to).await.map_err(|error| (to, error)) });
         }
-        let next = Instant::now() + NEXT_AFTER;
+        let next = Instant::now() + FALLBACK_DELAY;
         let outcome = tokio::select! {
             outcome = attempts.join_next() => outcome,
             () = sleep_until(next), if waiting.peek().is_some() => continue,
         };
         match outcome {
             Some(Ok(Ok(stream))) => return Ok(stream),
-            // The first address is the one that users expect in the error.
+            // Keep the first error, which normally names the address that the user expects.
             Some(Ok(Err(error))) => drop(failed.get_or_insert(error)),
             Some(Err(panic)) => std::panic::resume_unwind(panic.into_panic()),
             None => return Err(failed.expect("a successful lookup returns at least one address")),
@@ -99,20 +101,20 @@ pub(super) async fn split(address: &str) -> Result<(&str, u16), &'static str> {
     }
 }
 
-/// Joins a host and its port, if it has one, as a server is told them. The zone of an address stays out, as it has a
-/// meaning on this machine only.
+/// Formats a host and an optional port for use in a request. An IPv6 zone is omitted because it is only meaningful on
+/// this machine.
 pub(super) fn join(host: &str, port: Option<u16>) -> String {
     let host = without_zone(host);
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
     port.map_or(host.clone(), |port| format!("{host}:{port}"))
 }
 
-/// Returns an address without its zone, and any other host as it is.
+/// Strips the zone from an IPv6 address. Other hosts are returned unchanged.
 pub(super) fn without_zone(host: &str) -> &str {
     host.split_once('%').map_or(host, |(address, _)| address)
 }
 
-/// Returns the port of a service that the system knows by name.
+/// Looks up the port for a service name such as `https`.
 async fn named_port(name: &str) -> Option<u16> {
     if !name.starts_with(|c: char| c.is_ascii_alphabetic()) {
         return None;
@@ -124,7 +126,7 @@ async fn named_port(name: &str) -> Option<u16> {
         let (first, port) = (words.next()?, words.next()?.strip_suffix("/tcp")?);
         (first == name || words.any(|alias| alias == name)).then(|| port.parse().ok())?
     });
-    listed.or_else(|| USUAL_PORTS.iter().find(|(usual, _)| *usual == name).map(|(_, port)| *port))
+    listed.or_else(|| WELL_KNOWN_PORTS.iter().find(|(usual, _)| *usual == name).map(|(_, port)| *port))
 }
 
 #[cfg(test)]
@@ -164,14 +166,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn address_is_read_as_by_go() {
+    async fn address_is_parsed_as_in_go() {
         let resolver = Resolver::new();
         for (local, zoned) in [("127.0.0.1:0", "::ffff:127.0.0.1%lo"), ("[::1]:0", "::1%lo")] {
             let listener = std::net::TcpListener::bind(local).unwrap();
             let port = listener.local_addr().unwrap().port();
             assert_eq!(ask(&resolver, &format!("[{zoned}]:{port}")).await, CheckResult::Connected);
         }
-        // The system would connect to 127.0.63.1 and 127.0.0.1.
+        // The system resolver would interpret these as 127.0.63.1 and 127.0.0.1.
         for other in ["127.0.077.1", "127.1"] {
             let listener = std::net::TcpListener::bind("0.0.0.0:0").unwrap();
             let address = format!("{other}:{}", listener.local_addr().unwrap().port());
@@ -181,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn server_is_not_told_the_zone() {
+    fn join_omits_the_ipv6_zone() {
         assert_eq!(join("fe80::1%eth0", Some(80)), "[fe80::1]:80");
         assert_eq!((join("::1", None), join("a.b", Some(1))), ("[::1]".to_owned(), "a.b:1".to_owned()));
     }
@@ -193,7 +195,7 @@ mod tests {
         let endpoint = |ip: &str| SocketAddr::new(ip.parse().unwrap(), port);
         let stream = race(["127.0.0.1", "::1", "127.0.0.2"].map(endpoint).into_iter()).await.unwrap();
         assert_eq!(stream.peer_addr().unwrap(), listener.local_addr().unwrap());
-        // The first address does not answer at all: its accept queue is full.
+        // The first address never responds, because its accept queue is full.
         let full = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
         full.bind(&endpoint("127.0.0.3").into()).unwrap();
         full.listen(0).unwrap();

@@ -1,4 +1,5 @@
-//! UDP checks. A port on which nobody listens refuses a datagram. Silence counts as health, as in Consul.
+//! Runs UDP checks. A check fails if its datagram is refused, which happens when nothing listens on the port. As in
+//! Consul, a check passes if there is no response.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -13,7 +14,7 @@ use super::tcp;
 use crate::error::describe;
 use crate::resolve::Resolver;
 
-/// Sends an empty datagram, and waits so long for an answer or a refusal.
+/// Sends an empty datagram and waits up to `timeout` for a response or a refusal.
 pub(super) async fn ask(resolver: &Resolver, address: &str, timeout: Duration) -> CheckResult {
     let deadline = Instant::now() + timeout;
     let asked = async {
@@ -36,11 +37,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn silence_passes_and_a_refusal_fails() {
+    async fn no_response_passes_and_a_refusal_fails() {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap().to_string();
         assert_eq!(ask(&Resolver::new(), &address, Duration::from_millis(50)).await, CheckResult::Connected);
-        // It keeps its port, and takes datagrams from itself alone.
+        // Connecting the socket to itself keeps the port bound but refuses datagrams from other senders.
         socket.connect(&address).await.unwrap();
         let refused = ask(&Resolver::new(), &address, Duration::from_secs(60)).await;
         assert!(matches!(&refused, CheckResult::Failed { reason } if reason.contains("refused")), "{refused:?}");

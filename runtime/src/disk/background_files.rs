@@ -1,10 +1,13 @@
-//! File changes beside the log, made so that they delay its writes as little as possible.
+//! Writes files other than the raft log, such as snapshots. These writes must delay the log's writes as little as
+//! possible.
 //!
-//! A file system with a journal, such as ext4, makes the log's `fdatasync` wait until the journal is on disk. The
-//! journal in turn waits for the content of every file that was given new blocks. A snapshot of a gigabyte that the
-//! system writes back at its own time would thus stop all writes for as long as that takes. Two measures prevent this.
-//! A growing file is given its blocks well ahead of what is written: unwritten extents, whose content the journal does
-//! not wait for. And written data is made durable a little at a time, so that little is ever in flight.
+//! On a journaling file system such as ext4, the log's `fdatasync` waits until the journal is on disk. The journal in
+//! turn waits for the data of every file that has been allocated new blocks. If the kernel flushed a gigabyte of
+//! snapshot data at once, all log writes would stall until it finished. Two measures prevent this:
+//!
+//! - A growing file's blocks are allocated well ahead of the write position. These blocks are unwritten extents, and
+//!   the journal does not wait for their data.
+//! - Written data is synced in small increments, so there is never much dirty data.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -13,31 +16,32 @@ use std::sync::Arc;
 use lictor_core::io::{FileName, FileOp};
 
 use super::Quota;
-use super::system::{self, FilesError, Open, allocate_behind_end};
+use super::system::{self, FilesError, Open, allocate_past_end};
 
-/// Most bytes that are written before a sync.
+/// The number of written bytes that triggers a sync.
 const DIRTY_BYTES: usize = 1 << 20;
 
-/// Blocks are allocated this far ahead of what is written: as much as the file already has, between these limits.
+/// The minimum and maximum number of bytes to preallocate ahead of the write position. Within these bounds, the amount
+/// equals the file's current size.
 const MIN_AHEAD: u64 = 1 << 20;
 const MAX_AHEAD: u64 = 16 << 20;
 
-/// Files of a data directory beside the log.
+/// The writer for all files in a data directory other than the raft log.
 pub(crate) struct BackgroundFiles {
     directory: PathBuf,
     quota: Quota,
-    /// File that was written to last.
+    /// The most recently written file, which is kept open.
     current: Option<Current>,
-    /// Lock of the directory.
+    /// The lock on the data directory.
     _lock: Arc<File>,
 }
 
 struct Current {
     name: FileName,
     open: Open,
-    /// End of the allocated blocks, or `u64::MAX` if further allocation is useless.
+    /// The end offset of the allocated blocks, or `u64::MAX` if preallocation should not be attempted again.
     ahead: u64,
-    /// Bytes written since the last sync.
+    /// The number of bytes written since the last sync.
     dirty: usize,
 }
 
@@ -46,7 +50,7 @@ impl BackgroundFiles {
         Self { directory, quota, current: None, _lock: lock }
     }
 
-    /// Applies operations in order. All of them are durable afterwards.
+    /// Applies `ops` in order. On success, all of the changes are durable.
     pub(super) fn apply(&mut self, ops: &[FileOp]) -> Result<(), FilesError> {
         for op in ops {
             match op {
@@ -68,21 +72,22 @@ impl BackgroundFiles {
         let end = offset + bytes.len() as u64;
         if end > current.ahead {
             let ahead = end + end.clamp(MIN_AHEAD, MAX_AHEAD);
-            current.ahead = if allocate_behind_end(&current.open, ahead)? { ahead } else { u64::MAX };
+            current.ahead = if allocate_past_end(&current.open, ahead)? { ahead } else { u64::MAX };
         }
         current.dirty += bytes.len();
         current.open.write_at(&quota, offset, bytes)?;
         if current.dirty >= DIRTY_BYTES { self.sync() } else { Ok(()) }
     }
 
-    /// Overwrites a part of a file, and makes that durable. Returns false if the file does not reach so far. The file that is being
-    /// written, which may be a large snapshot, stays open with the blocks ahead of it.
+    /// Overwrites part of an existing file, and syncs the file. Returns `false` if the file cannot be opened or is too
+    /// short. This does not affect `self.current`, which may be a large snapshot. That file stays open and keeps its
+    /// preallocated blocks.
     fn overwrite(&mut self, name: &FileName, offset: u64, bytes: &[u8]) -> Result<bool, FilesError> {
         let Ok(mut open) = Open::existing(&self.directory.join(name)) else { return Ok(false) };
         if open.size < offset + bytes.len() as u64 {
             return Ok(false);
         }
-        // What was asked for earlier is durable first.
+        // Earlier operations must become durable first.
         self.sync()?;
         open.write_at(&self.quota, offset, bytes)?;
         open.sync()?;
@@ -118,7 +123,7 @@ impl BackgroundFiles {
         }
     }
 
-    /// Returns the file, opened or created if necessary. The previous file is made durable first.
+    /// Makes `name` the current file, opening or creating it if necessary. The previous file is synced first.
     fn switch_to(&mut self, name: &FileName) -> Result<&mut Current, FilesError> {
         if self.current.as_ref().is_none_or(|current| current.name != *name) {
             self.sync()?;

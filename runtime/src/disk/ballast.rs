@@ -1,7 +1,8 @@
-//! The ballast: a file that holds disk space back on a copy-on-write file system.
+//! Manages the ballast, a file that reserves disk space on a copy-on-write file system.
 //!
-//! There, every write needs new blocks, so space that was reserved for the log guarantees nothing. Removing the ballast makes room
-//! for the writes that are under way, and for the terms and votes without which no leader serves reads.
+//! On such a file system every write needs new blocks, so preallocating space for the log guarantees nothing. When the
+//! disk is full, deleting the ballast frees space for in-flight writes. It also lets servers store their terms and
+//! votes, which a leader requires before it can serve reads.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -11,23 +12,23 @@ use lictor_core::rng::Rng;
 
 use super::system;
 
-/// The name of the file in the data directory.
+/// The name of the ballast file in the data directory.
 const NAME: &str = "ballast";
 
-/// The size of the file.
+/// The size of the ballast file.
 const BYTES: u64 = 4 << 20;
 
 /// The `statfs` types of btrfs, ZFS, bcachefs and NILFS.
 const COPY_ON_WRITE: [u32; 4] = [0x9123_683e, 0x2fc1_2fc1, 0xca45_1a4e, 0x3434];
 
-/// The ballast of a data directory.
+/// The ballast file of a data directory.
 #[derive(Debug)]
 pub(crate) struct Ballast {
     path: PathBuf,
 }
 
 impl Ballast {
-    /// Returns the ballast of a directory whose file system needs one. It does not create the file.
+    /// Returns a `Ballast` if `directory` is on a copy-on-write file system. Does not create the file.
     pub(crate) fn if_needed(directory: &Path) -> Option<Self> {
         let kind = rustix::fs::statfs(directory).ok()?.f_type;
         // The type of the field differs between architectures.
@@ -45,7 +46,8 @@ impl Ballast {
         }
     }
 
-    /// Creates the file if it is missing, and leaves as much space again. Returns false if there is not enough.
+    /// Creates the ballast file if it is missing. This requires free space of at least twice the ballast's size.
+    /// Returns `false` if there is not enough space.
     pub(super) fn restore(&self) -> bool {
         if self.path.metadata().is_ok_and(|file| file.len() == BYTES) {
             return true;
@@ -58,15 +60,15 @@ impl Ballast {
         self.release();
         if !system::is_full(&error) {
             tracing::warn!(
-                "cannot write the file {}, which reserves disk space: {error}. If the disk fills up, this server may \
-                 be unable to act as leader",
+                "cannot write the file {}, which is used to reserve disk space: {error}. If the disk fills up, this \
+                 server may be unable to act as leader",
                 self.path.display()
             );
         }
         !system::is_full(&error)
     }
 
-    /// Writes random bytes, as these file systems compress zeros.
+    /// Fills the file with random bytes, because copy-on-write file systems may compress zeros.
     fn write(&self) -> io::Result<()> {
         let mut rng = Rng::seeded(crate::random_seed());
         let bytes: Vec<u8> = (0..BYTES / 8).flat_map(|_| rng.u64().to_le_bytes()).collect();

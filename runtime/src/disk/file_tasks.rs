@@ -1,5 +1,5 @@
-//! The thread for the agent's file tasks: file changes beside the log, one task after the other, each durable when it
-//! is acknowledged.
+//! The thread that runs the agent's file tasks, which change files other than the raft log. Tasks run one at a time,
+//! and each task is durable before it is acknowledged.
 
 use std::io;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::background_files::BackgroundFiles;
 use crate::event::Event;
 use crate::panic_abort;
 
-/// Starts the thread. It ends once its queue is empty and the link is dropped.
+/// Starts the thread, which exits once the returned sender is dropped and the queue is empty.
 pub(super) fn start(
     files: BackgroundFiles,
     events: Sender<Event>,
@@ -34,8 +34,8 @@ fn run(mut files: BackgroundFiles, file_tasks: &Receiver<Job>, events: &Sender<E
         }
         let outcome = match files.apply(&ops) {
             Ok(()) => JobOutcome::Done,
-            // Nobody relies on these changes yet, so even a sync that found no space has lost nothing. The agent
-            // submits again what it still needs.
+            // Nothing depends on these changes yet, so no data is lost even if a sync ran out of space. The agent
+            // resubmits any changes that it still needs.
             Err(error) if error.is_out_of_space() => {
                 tracing::warn!("{error}");
                 JobOutcome::NoRoom
@@ -43,7 +43,7 @@ fn run(mut files: BackgroundFiles, file_tasks: &Receiver<Job>, events: &Sender<E
             Err(_) if abort.load(Ordering::Acquire) => return,
             Err(error) => super::stop_process(&error),
         };
-        // A stopped agent needs no answer.
+        // Sending fails only if the agent has stopped and no longer needs the result.
         let _ = events.send(Event::Input(Input::JobDone { id, outcome }));
     }
 }

@@ -1,4 +1,4 @@
-//! Files of a data directory, and the system calls that change them and make the changes durable.
+//! Applies file operations for the log writer thread, and makes them durable in order.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -13,33 +13,35 @@ use super::background_files::BackgroundFiles;
 use super::ballast::Ballast;
 use super::system::{self, FilesError, Open, allocate, failed, is_full};
 
-/// Consecutive writes are combined up to this size.
+/// The size limit for coalescing consecutive writes into one write.
 const COALESCE_BYTES: usize = 256 << 10;
 
-/// The largest write for which it pays to write zeros ahead, and so all bytes twice.
+/// The size limit of a small write. Only small writes cause the space ahead to be filled with zeros. Zero-filling
+/// writes every byte twice, so it does not pay off for larger writes.
 const SMALL_BYTES: usize = 32 << 10;
 
-/// Most files that stay open. The log is written at its end, so the newest names are the ones in use.
+/// The maximum number of open files. Files are closed in name order, because the log is append-only.
 const OPEN_FILES: usize = 8;
 
-/// Files of a data directory.
+/// The log writer's access to the files of a data directory.
 ///
 /// Invariants:
-/// - At most one file has unsynced changes: `dirty`. Thus changes of different files reach the disk in the order in
-///   which they were requested.
-/// - `tail` continues the last write to `dirty` and is in no file yet.
+///
+/// - Only the file named by `dirty` has unsynced changes. Changes to different files therefore reach the disk in the
+///   order in which they were requested.
+/// - `tail` holds bytes for the `dirty` file that have not been written to it yet.
 pub(crate) struct Files {
     directory: PathBuf,
     quota: Quota,
     open: BTreeMap<FileName, Open>,
     dirty: Option<FileName>,
     tail: Tail,
-    /// Lock of the directory. It must live as long as files may be written.
+    /// The lock on the data directory, which must be held for as long as files may be written.
     lock: Arc<File>,
     ballast: Option<Ballast>,
 }
 
-/// Bytes not yet written to the dirty file, combined from consecutive writes.
+/// A buffer that coalesces consecutive writes to the dirty file.
 #[derive(Default)]
 struct Tail {
     offset: u64,
@@ -53,29 +55,31 @@ impl Tail {
 }
 
 impl Files {
-    /// Returns the files below `directory`, whose existing entries are durable. Keeps `lock` open.
+    /// Creates a writer for `directory`. The directory's existing entries must already be durable. The writer keeps the
+    /// lock file `lock` open.
     pub(crate) fn new(directory: PathBuf, quota: Quota, lock: File) -> Self {
         let (open, tail, lock) = (BTreeMap::new(), Tail::default(), Arc::new(lock));
         Self { directory, quota, open, dirty: None, tail, lock, ballast: None }
     }
 
-    /// Sets the ballast, which a server needs on some file systems.
+    /// Sets the ballast file. A server uses this file to reserve space on a copy-on-write file system.
     pub(crate) fn with_ballast(self, ballast: Option<Ballast>) -> Self {
         Self { ballast, ..self }
     }
 
-    /// Frees the space of the ballast, if there is one.
+    /// Deletes the ballast file, if there is one, to free its space.
     pub(super) fn release_ballast(&self) {
         self.ballast.iter().for_each(Ballast::release);
     }
 
-    /// Returns whether the ballast is in place, or none is needed. Creates it if there is space.
+    /// Recreates the ballast file if it is needed and missing. Returns `false` if there is not enough space.
     pub(super) fn restore_ballast(&self) -> bool {
         self.ballast.as_ref().is_none_or(Ballast::restore)
     }
 
-    /// Makes the repairs of a recovery durable. Most repairs write the end of the log again, which needs space on a copy-on-write
-    /// file system. Without space, the bytes that the disk provably has are left alone.
+    /// Applies the repairs from log recovery and makes them durable. Most repairs rewrite the end of the log, which
+    /// needs free space on a copy-on-write file system. If the disk is full, this function tries again. The second
+    /// attempt skips a write if its bytes are confirmed to be on disk already.
     pub(crate) fn repair(&mut self, repairs: &[FileOp]) -> Result<(), FilesError> {
         let may_repeat = !repairs.iter().any(|op| matches!(op, FileOp::Rename { .. }));
         match self.apply_durably(repairs.iter()) {
@@ -98,15 +102,15 @@ impl Files {
         self.sync()
     }
 
-    /// Returns access to the same directory for files that this struct does not touch.
+    /// Returns a second writer for the same directory. The two writers must not modify the same files.
     pub(crate) fn background(&self) -> BackgroundFiles {
         BackgroundFiles::new(self.directory.clone(), self.quota.clone(), self.lock.clone())
     }
 
-    /// Applies one operation. It is durable after [`sync`](Self::sync).
+    /// Applies one operation, which becomes durable at the next [`sync`](Self::sync).
     ///
-    /// If the disk is full ([`FilesError::is_full`]), this function and [`sync`](Self::sync) may be called again until
-    /// there is space: unlike a failed sync, a write that found no space has lost nothing.
+    /// If the disk is full ([`FilesError::is_full`]), this function and [`sync`](Self::sync) can be retried until space
+    /// is available. Unlike a failed sync, a write that ran out of space loses no data.
     pub(crate) fn apply(&mut self, op: &FileOp) -> Result<(), FilesError> {
         if self.dirty.as_ref().is_some_and(|dirty| dirty != op.file()) {
             self.sync()?;
@@ -172,16 +176,17 @@ impl Files {
         self.open(name)?.set_len(size)
     }
 
-    /// Removes a file. This is durable at once: it is rare, and later operations may rely on it.
+    /// Removes a file and makes the removal durable immediately. Removals are rare, and later operations may depend on
+    /// them.
     fn remove(&mut self, name: &FileName) -> Result<(), FilesError> {
-        // Changes of the removed file need not reach the disk.
+        // Pending changes to the removed file do not need to reach the disk.
         self.tail.bytes.clear();
         self.dirty = None;
         self.open.remove(name);
         system::remove(&self.directory.join(name))
     }
 
-    /// Renames a file. This is durable at once, like a removal.
+    /// Renames a file and makes the new name durable immediately.
     fn rename(&mut self, name: &FileName, to: &FileName) -> Result<(), FilesError> {
         self.sync()?;
         self.open.remove(name);
@@ -189,15 +194,16 @@ impl Files {
         system::rename(&self.directory.join(name), &self.directory.join(to))
     }
 
-    /// Closes a file that the other thread removes. As long as it is open, the system keeps its content.
+    /// Closes a file that the background thread is removing, because the OS does not free a file's space while the file
+    /// is open.
     pub(crate) fn close(&mut self, name: &str) {
         if self.dirty.as_deref() != Some(name) {
             self.open.remove(name);
         }
     }
 
-    /// Reserves disk space, so that later writes below `size` need no more. Returns false if there is no space. The
-    /// file is then unchanged.
+    /// Reserves disk space so that later writes within the first `size` bytes need no new blocks. Returns `false` and
+    /// leaves the file unchanged if there is not enough space.
     pub(crate) fn reserve(&mut self, name: &str, size: u64) -> Result<bool, FilesError> {
         let path = self.directory.join(name);
         let is_new = !self.open.contains_key(name) && !path.exists();
@@ -235,7 +241,7 @@ impl Files {
         }
     }
 
-    /// Returns the file, opened or created if necessary.
+    /// Returns the open file `name`, opening or creating it if necessary.
     fn open(&mut self, name: &str) -> Result<&mut Open, FilesError> {
         if !self.open.contains_key(name) {
             self.close_some();
@@ -245,8 +251,8 @@ impl Files {
         Ok(self.open.get_mut(name).expect("the file was opened above"))
     }
 
-    /// Closes files until another one may be opened. Files with an unsynced change or directory entry stay open,
-    /// because the pending sync is recorded only here.
+    /// Closes idle files until another file can be opened. A file stays open if its changes or its directory entry are
+    /// not synced yet. Closing such a file would lose the only record that a sync is pending.
     fn close_some(&mut self) {
         while self.open.len() >= OPEN_FILES {
             let idle = self.open.iter().find(|(name, open)| self.dirty.as_ref() != Some(*name) && open.is_settled());

@@ -1,4 +1,4 @@
-//! System calls on files, for both disk threads: open, allocate, sync, rename.
+//! File system calls shared by both disk threads: opening, allocating, syncing and renaming files.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
@@ -11,71 +11,72 @@ use rustix::io::Errno;
 
 use super::Quota;
 
-/// Only the agent's user may read clients' data.
+/// The permissions of new files. Only the agent's user has access, because the files contain client data.
 const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
 
-/// How far zeros are [written ahead](Open::write_ahead).
+/// The number of zero bytes that are [written ahead](Open::write_ahead) of the write position.
 const AHEAD_BYTES: u64 = 256 << 10;
 
-/// Zeros for one write. The system caches a larger one in larger pages, each of which makes later syncs slower.
+/// A buffer of zeros for a single write. The buffer is small because the kernel caches larger writes in larger pages,
+/// which makes later syncs slower.
 static ZEROS: [u8; 16 << 10] = [0; 16 << 10];
 
 #[cfg(test)]
 thread_local! {
-    /// Number of the next syncs of files on this thread that find no space.
+    /// The number of sync failures to inject. That many upcoming file syncs on this thread fail with `ENOSPC`.
     pub(super) static SYNCS_WITHOUT_SPACE: std::cell::Cell<u32> = const { std::cell::Cell::new(0) };
 }
 
-/// Failed operation on a file.
+/// An error from a file operation.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {doing} {}: {source}", path.display())]
 pub struct FilesError {
     doing: &'static str,
     path: PathBuf,
     source: io::Error,
-    /// Whether the operation was a sync. What a failed sync has lost is unknown.
+    /// Whether the operation was a sync. A failed sync may have lost an unknown amount of data.
     is_sync: bool,
 }
 
 impl FilesError {
-    /// Returns whether the disk was full, and the attempt has lost nothing.
+    /// Returns whether the disk was full and no data was lost, so that the operation can be retried.
     #[must_use]
     pub fn is_full(&self) -> bool {
         !self.is_sync && self.is_out_of_space()
     }
 
-    /// Returns whether the disk was full, even if data may be lost.
+    /// Returns whether the disk was full, regardless of whether data may have been lost.
     pub(super) fn is_out_of_space(&self) -> bool {
         is_full(&self.source)
     }
 }
 
-/// Returns a closure for `map_err` that names a failed file operation.
+/// Returns a `map_err` closure that adds the operation and the path to an I/O error.
 pub(super) fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FilesError {
     move |source| FilesError { doing, path: path.to_owned(), source, is_sync: false }
 }
 
-/// Returns a closure for `map_err` that names a failed sync.
+/// Returns a `map_err` closure that marks an I/O error as a failed sync of `path`.
 fn failed_sync(path: &Path) -> impl FnOnce(io::Error) -> FilesError {
     move |source| FilesError { doing: "sync", path: path.to_owned(), source, is_sync: true }
 }
 
-/// Open file, and what is still necessary for its changes to survive a power loss.
+/// An open file. Also tracks which syncs are needed before the file's changes can survive a power loss.
 pub(super) struct Open {
     pub(super) file: File,
     pub(super) path: PathBuf,
     /// Whether the file's directory entry is known to survive a power loss.
     entry_durable: bool,
     pub(super) size: u64,
-    /// Whether something other than a write changed its size, so that `fdatasync` may not be enough.
+    /// Whether an operation other than a write has resized the file. If so, `fdatasync` may not be enough.
     pub(super) resized: bool,
-    /// The offset from which on nothing was ever written.
+    /// The start offset of the file's unwritten part.
     blank_from: u64,
 }
 
 impl Open {
-    /// Opens a file below `directory`, or creates it.
+    /// Opens the file `name` under `directory`, creating it if it does not exist.
     pub(super) fn open_or_create(directory: &Path, name: &str) -> Result<Self, FilesError> {
         let path = directory.join(name);
         match Self::existing(&path) {
@@ -89,19 +90,19 @@ impl Open {
         }
     }
 
-    /// Opens a file that exists.
+    /// Opens an existing file.
     pub(super) fn existing(path: &Path) -> io::Result<Self> {
         let file = options().open(path)?;
         let size = file.metadata()?.len();
         Ok(Self { file, path: path.to_owned(), entry_durable: true, size, resized: false, blank_from: size })
     }
 
-    /// Returns whether at most its content still has to be made durable.
+    /// Returns whether the file's metadata is durable, so that only its data may still need a sync.
     pub(super) fn is_settled(&self) -> bool {
         self.entry_durable && !self.resized
     }
 
-    /// Returns whether the quota allows this size.
+    /// Returns whether `quota` allows the file to grow to `size` bytes.
     pub(super) fn has_quota(&self, quota: &Quota, size: u64) -> Result<bool, FilesError> {
         let ceiling = quota.bytes();
         if ceiling == u64::MAX {
@@ -111,11 +112,11 @@ impl Open {
         Ok(grows == 0 || size_below(parent(&self.path))?.saturating_add(grows) <= ceiling)
     }
 
-    /// Writes at an offset, which may lie after the end of the file.
+    /// Writes `bytes` at `offset`, which may be past the end of the file.
     pub(super) fn write_at(&mut self, quota: &Quota, offset: u64, bytes: &[u8]) -> Result<(), FilesError> {
         let end = offset + bytes.len() as u64;
         let room = self.has_quota(quota, end)?;
-        // Even a write that fails may leave a part.
+        // A failed write may still have written some of the bytes.
         self.blank_from = self.blank_from.max(end);
         let written = if room { self.file.write_all_at(bytes, offset) } else { Err(Errno::DQUOT.into()) };
         written.map_err(failed("write", &self.path))?;
@@ -123,25 +124,28 @@ impl Open {
         Ok(())
     }
 
-    /// Writes zeros into the reserved space behind `end`, if the writes have reached its blank part. That changes no byte. But a
-    /// sync of a block that was only reserved must also store that it is written, which takes as long again.
+    /// Fills the reserved space after `end` with zeros. Does nothing if `end` has not yet reached the unwritten part of
+    /// the file.
+    ///
+    /// The file's contents do not change, but later syncs are faster. Without the zeros, the first sync of a reserved
+    /// block must also mark the block as written, which doubles the sync time.
     pub(super) fn write_ahead(&mut self, end: u64) {
         if end < self.blank_from {
             return;
         }
         self.blank_from = self.size.min((end + AHEAD_BYTES).next_multiple_of(ZEROS.len() as u64)).max(end);
-        // Nothing depends on them, and a disk that fails does so at the sync.
+        // The zeros are only an optimization, and the next sync reports any disk failure.
         let _ = write_zeros(&self.file, end, self.blank_from);
     }
 
-    /// Truncates the file, or extends it with zeros. Frees space that was reserved after its end.
+    /// Truncates the file or extends it with zeros. Also frees any space reserved past the end of the file.
     pub(super) fn set_len(&mut self, size: u64) -> Result<(), FilesError> {
         self.file.set_len(size).map_err(failed("truncate", &self.path))?;
         (self.size, self.resized, self.blank_from) = (size, true, size);
         Ok(())
     }
 
-    /// Makes all changes of the file durable.
+    /// Makes all changes to the file durable.
     pub(super) fn sync(&mut self) -> Result<(), FilesError> {
         #[cfg(test)]
         if SYNCS_WITHOUT_SPACE.with(|left| left.replace(left.get().saturating_sub(1)) > 0) {
@@ -167,8 +171,8 @@ fn options() -> OpenOptions {
     options
 }
 
-/// Makes a file durable, and renames it within its directory, replacing any file of that name. The new name is durable
-/// too. Frees space that was reserved after the file's end.
+/// Syncs a file and durably renames it within its directory. Any file that already has the new name is replaced. Also
+/// frees any space reserved past the end of the file.
 pub(super) fn rename(from: &Path, to: &Path) -> Result<(), FilesError> {
     let mut open = Open::existing(from).map_err(failed("open", from))?;
     open.set_len(open.size)?;
@@ -177,7 +181,7 @@ pub(super) fn rename(from: &Path, to: &Path) -> Result<(), FilesError> {
     sync_directory(parent(to))
 }
 
-/// Removes a file, if it exists. This is durable at once.
+/// Removes a file if it exists, and makes the removal durable.
 pub(super) fn remove(path: &Path) -> Result<(), FilesError> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -186,7 +190,7 @@ pub(super) fn remove(path: &Path) -> Result<(), FilesError> {
     }
 }
 
-/// Creates the missing directories above a file, below an existing one, and makes them durable.
+/// Durably creates any missing parent directories of the file `name`. `directory` itself must already exist.
 fn create_folders(directory: &Path, name: &str) -> Result<(), FilesError> {
     for (end, _) in name.match_indices('/') {
         let folder = directory.join(&name[..end]);
@@ -197,7 +201,7 @@ fn create_folders(directory: &Path, name: &str) -> Result<(), FilesError> {
     Ok(())
 }
 
-/// Creates a directory in an existing one, and makes it durable.
+/// Durably creates a directory, whose parent must already exist.
 pub(crate) fn create_directory(path: &Path) -> Result<(), FilesError> {
     match DirBuilder::new().mode(DIRECTORY_MODE).create(path) {
         Ok(()) => sync_directory(parent(path)),
@@ -206,12 +210,12 @@ pub(crate) fn create_directory(path: &Path) -> Result<(), FilesError> {
     }
 }
 
-/// Makes a directory's entries durable. Folders that a virtual machine shares with its host may have no such call: they are
-/// warned of once.
+/// Makes a directory's entries durable. Some file systems, such as certain shared folders in virtual machines, cannot
+/// sync a directory. In that case, this function logs a warning once and succeeds.
 pub(crate) fn sync_directory(path: &Path) -> Result<(), FilesError> {
     static WARNED: Once = Once::new();
     match File::open(path).and_then(|directory| directory.sync_all()) {
-        Err(error) if has_no_sync(&error) => {
+        Err(error) if is_sync_unsupported(&error) => {
             WARNED.call_once(|| {
                 tracing::warn!(
                     "cannot sync the directory {} ({error}): newly created files may be lost in a power failure. Use \
@@ -225,8 +229,8 @@ pub(crate) fn sync_directory(path: &Path) -> Result<(), FilesError> {
     }
 }
 
-/// Returns whether a file system does not support to sync what it was asked to.
-fn has_no_sync(error: &io::Error) -> bool {
+/// Returns whether `error` means that the file system does not support the requested sync.
+fn is_sync_unsupported(error: &io::Error) -> bool {
     [Errno::INVAL, Errno::OPNOTSUPP, Errno::NOSYS, Errno::BADF]
         .iter()
         .any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
@@ -254,13 +258,14 @@ fn size_below(directory: &Path) -> Result<u64, FilesError> {
     Ok(total)
 }
 
-/// Extends a file to `size` bytes, with disk space for all of them.
+/// Extends a file from `before` to `size` bytes, and allocates disk space for the whole file.
 pub(super) fn allocate(file: &File, before: u64, size: u64) -> io::Result<()> {
     loop {
         return match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, size) {
             Ok(()) => Ok(()),
             Err(Errno::INTR) => continue,
-            // This file system does not support preallocation. On most of these, writing zeros reserves space.
+            // This file system does not support preallocation. On most such file systems, writing zeros reserves the
+            // space.
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => write_zeros(file, before, size),
             Err(errno) => Err(errno.into()),
         };
@@ -277,9 +282,9 @@ fn write_zeros(file: &File, from: u64, to: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Reserves disk space up to `size` without changing the file's length. This makes writes faster and guarantees
-/// nothing: returns false if there is no space, or no support for it.
-pub(super) fn allocate_behind_end(open: &Open, size: u64) -> Result<bool, FilesError> {
+/// Preallocates disk space up to `size` without changing the file's length. This is only an optimization for later
+/// writes. Returns `false` if the disk is full or the file system does not support preallocation.
+pub(super) fn allocate_past_end(open: &Open, size: u64) -> Result<bool, FilesError> {
     loop {
         return match rustix::fs::fallocate(&open.file, FallocateFlags::KEEP_SIZE, 0, size) {
             Ok(()) => Ok(true),
@@ -290,12 +295,12 @@ pub(super) fn allocate_behind_end(open: &Open, size: u64) -> Result<bool, FilesE
     }
 }
 
-/// Returns whether the disk itself, and not only the page cache, has these bytes.
+/// Returns whether the file contains `bytes` at `offset` on the disk itself, rather than only in the page cache.
 pub(super) fn has_on_disk(path: &Path, offset: u64, bytes: &[u8]) -> bool {
     let mut found = vec![0; bytes.len()];
     let read = File::open(path).and_then(|file| {
         file.sync_all()?;
-        // A failed sync may have left pages that look clean and were never written.
+        // A failed sync may have left cached pages that are marked clean but were never written.
         rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?;
         file.read_exact_at(&mut found, offset)
     });
@@ -311,7 +316,7 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
 mod tests {
     use super::*;
 
-    // Filling a real disk would affect everybody else on the machine.
+    // The errors are synthetic, because filling a real disk would affect other processes on the machine.
     #[test]
     fn full_disk_errors_are_recognized() {
         let path = Path::new("raft/wal-1");
@@ -326,8 +331,8 @@ mod tests {
     }
 
     #[test]
-    fn directories_without_a_sync_are_told_from_failures() {
-        assert!(has_no_sync(&Errno::INVAL.into()) && !has_no_sync(&Errno::IO.into()));
+    fn unsupported_directory_sync_is_distinguished_from_failure() {
+        assert!(is_sync_unsupported(&Errno::INVAL.into()) && !is_sync_unsupported(&Errno::IO.into()));
         sync_directory(Path::new("/proc")).unwrap();
     }
 

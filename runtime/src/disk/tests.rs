@@ -1,4 +1,4 @@
-//! The files against a model, reservations, and the thread's answers.
+//! Tests file operations against an in-memory model, as well as space reservations and the disk threads' responses.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -23,7 +23,7 @@ fn truncate(file: &str, size: u64) -> FileOp {
     FileOp::Truncate { file: file.to_owned(), size }
 }
 
-/// Simple model of the files.
+/// An in-memory model that maps each file name to its contents.
 #[derive(Default)]
 struct Model(BTreeMap<String, Vec<u8>>);
 
@@ -65,8 +65,9 @@ fn file_name(n: u64) -> String {
     format!("raft/{n:02}")
 }
 
-fn draw_op(rng: &mut Rng, model: &Model) -> FileOp {
-    // Mostly the same file, so that writes are consecutive; sometimes one of more files than stay open.
+fn random_op(rng: &mut Rng, model: &Model) -> FileOp {
+    // Usually pick the same file, to produce consecutive writes. Otherwise pick from more files than can be open at
+    // once.
     let file = file_name(if rng.one_in(4) { rng.below(FILES) } else { 3 });
     let length = model.0.get(&file).map_or(0, |content| content.len() as u64);
     match rng.below(13) {
@@ -94,7 +95,7 @@ fn files_match_the_model() {
                     model.reserve(&name, size);
                 }
             }
-            let op = draw_op(&mut rng, &model);
+            let op = random_op(&mut rng, &model);
             files.apply(&op).unwrap();
             model.apply(&op);
             if rng.one_in(10) {
@@ -131,7 +132,7 @@ fn refused_reservation_changes_nothing() {
     assert!(!files.reserve("raft/b", 1).unwrap());
     assert_eq!(std::fs::metadata(directory.path().join("raft/a")).unwrap().len(), 8192);
     assert!(!directory.path().join("raft/b").exists());
-    // Existing space needs no reservation.
+    // Reserving space that the file already has succeeds even when the quota is used up.
     assert!(files.reserve("raft/a", 5000).unwrap());
     quota.set(10_000);
     assert!(files.reserve("raft/b", 1000).unwrap());
@@ -141,7 +142,7 @@ fn refused_reservation_changes_nothing() {
 fn one_sync_acknowledges_many_writes() {
     let directory = tempfile::tempdir().unwrap();
     let (events, inbox) = channel();
-    let (mut link, thread) = DiskThreads::start(files(directory.path(), Quota::default()), events).unwrap();
+    let (mut link, thread) = DiskThreads::start(files(directory.path(), Quota::default()), events, None).unwrap();
     let count = 500;
     for seq in 1..=count {
         link.submit(Task::Write(Write { seq: WriteSeq(seq), ops: vec![write("raft/a", seq - 1, [seq as u8])] }));
@@ -182,7 +183,7 @@ fn file_tasks_match_the_model() {
         for _ in 0..40 {
             let ops: Vec<_> = (0..rng.below(4))
                 .map(|_| {
-                    let op = draw_op(&mut rng, &model);
+                    let op = random_op(&mut rng, &model);
                     model.apply(&op);
                     op
                 })
@@ -212,7 +213,7 @@ fn file_task_creates_missing_directories() {
         .apply(&[FileOp::Remove { file: file.clone() }, FileOp::Remove { file: "agent/checks/none".into() }])
         .unwrap();
     assert!(!directory.path().join(&file).exists());
-    // A missing data directory is not created again: its lock and its node ID would be missing.
+    // A deleted data directory is not recreated, because it would lack its lock and its node ID.
     let gone = directory.path().join("gone");
     std::fs::create_dir(&gone).unwrap();
     let mut background = files(&gone, Quota::default()).background();
@@ -238,7 +239,7 @@ fn renamed_file_frees_preallocated_space() {
 }
 
 #[test]
-fn small_overwrite_leaves_the_file_that_is_being_written_alone() {
+fn small_overwrite_does_not_close_the_current_file() {
     let directory = tempfile::tempdir().unwrap();
     let mut background = files(directory.path(), Quota::default()).background();
     background.apply(&[write("agent/log", 0, "first")]).unwrap();
@@ -260,10 +261,10 @@ fn job_done(inbox: &Receiver<Event>) -> (JobId, JobOutcome) {
 }
 
 #[test]
-fn file_task_on_full_disk_fails_alone() {
+fn full_disk_fails_only_the_affected_file_task() {
     let directory = tempfile::tempdir().unwrap();
     let (events, inbox) = channel();
-    let (mut link, threads) = DiskThreads::start(files(directory.path(), Quota::new(10_000)), events).unwrap();
+    let (mut link, threads) = DiskThreads::start(files(directory.path(), Quota::new(10_000)), events, None).unwrap();
     let jobs = [
         vec![write("raft/draft", 0, vec![1; 6000]), write("raft/draft", 6000, vec![2; 3000])],
         vec![write("raft/draft", 9000, vec![3; 500]), write("raft/draft", 9500, vec![4; 600])],
@@ -289,14 +290,14 @@ fn file_task_on_full_disk_fails_alone() {
 fn removed_segment_is_closed() {
     let directory = tempfile::tempdir().unwrap();
     let (events, inbox) = channel();
-    let (mut link, threads) = DiskThreads::start(files(directory.path(), Quota::default()), events).unwrap();
+    let (mut link, threads) = DiskThreads::start(files(directory.path(), Quota::default()), events, None).unwrap();
     link.submit(Task::Write(Write {
         seq: WriteSeq(1),
         ops: vec![write("raft/old", 0, "x"), write("raft/new", 0, "x")],
     }));
     link.submit_file_task(Job { id: JobId(1), ops: vec![FileOp::Remove { file: "raft/old".to_owned() }] });
     link.submit(Task::Write(Write { seq: WriteSeq(2), ops: vec![write("raft/new", 1, "x")] }));
-    // The answers to the log's writes and to the file task come in any order.
+    // The log writes and the file task may be acknowledged in any order.
     let mut waiting = 2;
     while waiting > 0 {
         match inbox.recv_timeout(Duration::from_secs(30)).expect("everything is answered") {
@@ -316,14 +317,22 @@ fn removed_segment_is_closed() {
 }
 
 #[test]
-fn what_a_sync_without_space_has_lost_is_written_again() {
+fn data_is_rewritten_after_a_sync_runs_out_of_space() {
     let directory = tempfile::tempdir().unwrap();
     let lock = std::fs::File::create(directory.path().join("lock")).unwrap();
     let (link, tasks) = channel();
     let (events, inbox) = channel();
     let files = Files::new(directory.path().to_owned(), Quota::default(), lock);
-    let mut worker =
-        Worker { files, tasks, pending: VecDeque::new(), events, abort: Arc::default(), lacks_space: false };
+    let mut worker = Worker {
+        files,
+        tasks,
+        pending: VecDeque::new(),
+        events,
+        inline: None,
+        answers: 0,
+        abort: Arc::default(),
+        lacks_space: false,
+    };
     let written = |seq, file: &str, bytes: &'static [u8]| {
         let op = FileOp::Write { file: file.to_owned(), offset: 0, bytes: bytes.into() };
         Task::Write(Write { seq: lictor_core::id::WriteSeq(seq), ops: vec![op] })
@@ -340,17 +349,17 @@ fn what_a_sync_without_space_has_lost_is_written_again() {
 }
 
 #[test]
-fn ballast_makes_room_for_a_write_and_returns_afterwards() {
+fn ballast_is_released_for_a_write_and_restored_afterwards() {
     let directory = tempfile::tempdir().unwrap();
     let quota = Quota::default();
     let files = files(directory.path(), quota.clone()).with_ballast(Some(Ballast::new(directory.path())));
     let (events, inbox) = channel();
-    let (mut link, threads) = DiskThreads::start(files, events).unwrap();
+    let (mut link, threads) = DiskThreads::start(files, events, None).unwrap();
     let next = || match inbox.recv_timeout(Duration::from_secs(30)).expect("everything is answered") {
         Event::Input(input) => input,
         other => panic!("unexpected: {other:?}"),
     };
-    // The quota counts the files of one directory, here with the ballast.
+    // The quota applies to the files of one directory, so the log is placed next to the ballast.
     link.submit(Task::Write(Write { seq: WriteSeq(1), ops: vec![write("log", 0, "x")] }));
     assert!(matches!(next(), Input::Persisted(_)));
     let ballast = directory.path().join("ballast");
@@ -365,7 +374,7 @@ fn ballast_makes_room_for_a_write_and_returns_afterwards() {
 }
 
 #[test]
-fn repair_without_space_skips_only_what_the_disk_has() {
+fn repair_on_a_full_disk_skips_only_bytes_already_on_disk() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("log"), "frame torn").unwrap();
     let mut files = files(directory.path(), Quota::default());

@@ -1,8 +1,8 @@
-//! The way from a message to its response.
+//! Turns a DNS query into a response.
 //!
-//! Most questions are answered where they arrive, within microseconds. Those whose answers are made of many rows wait for a turn, and
-//! are answered on a thread of their own: see [`turns`](super::turns). An answer that leads to another name is not ready before that one is
-//! asked for, too.
+//! Most queries are answered within microseconds on the thread that received them. A query that reads many rows waits
+//! for a worker slot and then runs on a blocking thread. If an answer refers to another name, that name is resolved
+//! before the response is sent.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -19,10 +19,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::message::{Request, Transport};
 use super::{ANSWER_TIMEOUT, Resolver};
 
-/// Time for what is behind other names. Resolvers wait for 5 s, and an answer with the name alone is better than none.
+/// The timeout for resolving the names that an answer refers to. DNS resolvers give up after 5 s, and an answer with an
+/// unresolved name is better than no answer.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A question, and how it has come.
+/// A parsed query, with its transport and source address.
 #[derive(Debug)]
 pub(super) struct Asked {
     pub(super) request: Request,
@@ -31,18 +32,18 @@ pub(super) struct Asked {
     question: Question,
 }
 
-/// What follows from the agent's reply.
+/// The next step after the agent has replied to a lookup.
 enum Next {
-    /// The response.
+    /// The response is ready to send.
     Response(Vec<u8>),
-    /// Somebody else has to be asked.
+    /// Another lookup is needed.
     Lookup(Lookup),
-    /// These questions have to be asked first, as the answer leads to other names.
+    /// The answer refers to other names, which must be resolved first.
     Follow(Box<Following>, Vec<Question>),
 }
 
 impl Resolver {
-    /// Returns the response to a message; `None` if it deserves none.
+    /// Returns the response to a DNS message, or `None` if the message should be ignored.
     pub(super) async fn respond(self: &Arc<Self>, bytes: &[u8], from: IpAddr, transport: Transport) -> Option<Vec<u8>> {
         let start = std::time::Instant::now();
         let (class, response) = match Request::parse(bytes) {
@@ -59,7 +60,7 @@ impl Resolver {
         response
     }
 
-    /// Answers a question. Also returns what it is about.
+    /// Answers a query. Returns the query's class, for metrics, and the encoded response.
     async fn answer(self: &Arc<Self>, bytes: &[u8], asked: &Arc<Asked>) -> (Class, Vec<u8>) {
         let Asked { request, transport, question, .. } = &**asked;
         let mut lookup = dns::look_up(&self.options.load().names, question.clone());
@@ -75,7 +76,7 @@ impl Resolver {
                 Lookup::Ask(query) => {
                     let query = query.up_to(request.most_records(&self.options.load(), *transport));
                     let asked_there = Arc::clone(asked);
-                    let next = move |resolver: &Self, lookup| resolver.go_on(lookup, &asked_there);
+                    let next = move |resolver: &Self, lookup| resolver.next_step(lookup, &asked_there);
                     match self.ask(query, asked.from, next).await {
                         Some(Next::Response(response)) => return (class, response),
                         Some(Next::Lookup(lookup)) => lookup,
@@ -90,7 +91,8 @@ impl Resolver {
         }
     }
 
-    /// Asks for what is behind other names, all that are known at a time, until the answer is whole or the time is over.
+    /// Resolves the names that an answer refers to, until the answer is complete or `FOLLOW_TIMEOUT` expires. The names
+    /// in each round are resolved concurrently.
     async fn follow(
         self: &Arc<Self>,
         mut following: Following,
@@ -114,7 +116,8 @@ impl Resolver {
         following.into_answer()
     }
 
-    /// Returns the records of a name that an answer leads to, from the catalog or from recursors, as far as the client wants these asked.
+    /// Resolves a name that an answer refers to, and returns its records. The records come from the catalog, or from
+    /// the recursors if the client requested recursion.
     async fn find(self: &Arc<Self>, question: &Question, asked: &Asked) -> Vec<Record> {
         let mut lookup = dns::look_up(&self.options.load().names, question.clone());
         loop {
@@ -137,8 +140,8 @@ impl Resolver {
         }
     }
 
-    /// Asks the agent, and returns what `next` makes of the reply. Returns `None` if there is none in time, or too many questions wait for
-    /// their turn.
+    /// Queries the agent, passes the reply to the callback `next`, and returns the callback's result. Returns `None` on
+    /// a timeout, or if too many queries are waiting for a worker slot.
     async fn ask<T: Send + 'static>(
         self: &Arc<Self>,
         query: Query,
@@ -148,14 +151,14 @@ impl Resolver {
         let view = self.handle.view();
         let call = query.call_with_token(&self.options.load().names, view.config().acl.dns_token.as_deref());
         let (query, call, next) = if view.goes_through_much(&call.request) {
-            // Whoever waits for a turn would keep an old state of the store in memory.
+            // Holding the view while waiting for a slot would keep an old version of the store in memory.
             drop(view);
             let resolver = Arc::clone(self);
             let answering = move || match resolver.read(&resolver.handle.view(), &call) {
-                Some(reply) => Ok(next(&resolver, resolver.look_at(query, reply))),
+                Some(reply) => Ok(next(&resolver, resolver.interpret_reply(query, reply))),
                 None => Err(Box::new((query, call, next))),
             };
-            match self.in_turn(client, answering).await? {
+            match self.run_in_slot(client, answering).await? {
                 Ok(next) => return Some(next),
                 Err(unanswered) => *unanswered,
             }
@@ -163,31 +166,32 @@ impl Resolver {
             let reply = self.read(&view, &call);
             drop(view);
             match reply {
-                Some(reply) => return Some(next(self, self.look_at(query, reply))),
+                Some(reply) => return Some(next(self, self.interpret_reply(query, reply))),
                 None => (query, call, next),
             }
         };
         let reply = timeout(ANSWER_TIMEOUT, self.handle.call(call)).await.ok()?;
         if !dns::is_large(&reply) {
-            return Some(next(self, self.look_at(query, reply)));
+            return Some(next(self, self.interpret_reply(query, reply)));
         }
         let resolver = Arc::clone(self);
-        self.in_turn(client, move || next(&resolver, resolver.look_at(query, reply))).await
+        self.run_in_slot(client, move || next(&resolver, resolver.interpret_reply(query, reply))).await
     }
 
-    /// Answers a call from the published view, on this thread; `None` if the agent itself has to be asked.
+    /// Answers a call from the published view on the current thread. Returns `None` if the call must be sent to the
+    /// agent thread.
     fn read(&self, view: &View, call: &Call) -> Option<Reply> {
-        // The clock is read after the view is loaded: the lease must hold at a moment after the question came in.
+        // Read the clock after loading the view, because the lease must be valid at some point after the query arrived.
         let now = self.handle.clock().now();
         view.answer(now, call).or_else(|| view.execute(now, call, &mut self.rng()))
     }
 
-    fn look_at(&self, query: Query, reply: Reply) -> Lookup {
+    fn interpret_reply(&self, query: Query, reply: Reply) -> Lookup {
         query.answer(&self.options.load().names, reply, &mut self.rng())
     }
 
-    /// Goes on with what follows from the agent's reply.
-    fn go_on(&self, lookup: Lookup, asked: &Asked) -> Next {
+    /// Determines the next step from the result of a lookup.
+    fn next_step(&self, lookup: Lookup, asked: &Asked) -> Next {
         let Lookup::Answer(answer) = lookup else { return Next::Lookup(lookup) };
         let mut following = Following::new(&asked.question, answer);
         let questions = following.questions();
@@ -197,20 +201,25 @@ impl Resolver {
         Next::Response(asked.request.answered(&following.into_answer(), &self.options.load(), asked.transport))
     }
 
-    /// Returns random numbers for the order of answers, on which nothing else depends.
+    /// Returns a non-cryptographic random number generator, used mainly to shuffle answer records.
     pub(super) fn rng(&self) -> Rng {
         Rng::seeded(self.seed.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed))
     }
 
-    /// Does what takes long, once it is the client's turn, on a thread that nobody else waits for.
-    async fn in_turn<T: Send + 'static>(&self, client: IpAddr, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-        let turn = timeout(ANSWER_TIMEOUT, self.turns.wait(client)).await.ok()??;
+    /// Waits for a worker slot, then runs the expensive `work` on a blocking thread. Returns `None` if no slot becomes
+    /// available.
+    async fn run_in_slot<T: Send + 'static>(
+        &self,
+        client: IpAddr,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let slot = timeout(ANSWER_TIMEOUT, self.slots.wait(client)).await.ok()??;
         let working = spawn_blocking(move || {
-            // It lasts until the work is done, whether the client waits or not.
-            let _turn = turn;
+            // Hold the slot until the work finishes, even if the client has stopped waiting.
+            let _turn = slot;
             work()
         });
-        // It fails if the server is stopped.
+        // The task fails if the server is shutting down.
         working.await.ok()
     }
 }

@@ -1,4 +1,4 @@
-//! Counts of questions, by what they are about and how they were answered.
+//! Counts DNS queries by class and response code, for the agent's metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -7,27 +7,27 @@ use lictor_core::dns::Class;
 
 use crate::timer::Timer;
 
-/// Names of the response codes, and of no response at all.
+/// The metric labels for the response codes, followed by the label for queries that got no response.
 const OUTCOMES: [&str; 8] = ["noerror", "formerr", "servfail", "nxdomain", "notimp", "refused", "other", "dropped"];
 
-/// Kinds of questions: what a name is about, or that there is none.
+/// The counter index for malformed queries. It comes after the indexes of all query classes.
 const MALFORMED: usize = Class::ALL.len();
 
-/// Numbers and durations of the questions since the start.
+/// Cumulative query counts and durations since the server started.
 #[derive(Debug, Default)]
 pub struct Counts {
-    /// Questions of each kind with each outcome.
+    /// The number of queries for each class and outcome.
     outcomes: [[AtomicU64; OUTCOMES.len()]; MALFORMED + 1],
-    /// Questions about names of the agent's own domain.
+    /// The durations of queries for names in the agent's domain.
     pub own: Timer,
-    /// Questions about the names of an address.
+    /// The durations of reverse lookups.
     pub reverse: Timer,
-    /// Questions about other domains.
+    /// The durations of queries for external domains.
     pub elsewhere: Timer,
 }
 
 impl Counts {
-    /// Counts a question that arrived at `start`, with its response. One that could not be read has no class.
+    /// Records a query that arrived at `start`, and its response. `class` is `None` if the query could not be parsed.
     pub(super) fn count(&self, class: Option<Class>, response: Option<&[u8]>, start: Instant) {
         let kind = class.map_or(MALFORMED, |class| class as usize);
         let code = response.and_then(|response| response.get(3)).map(|byte| usize::from(byte & 0xf));
@@ -41,7 +41,7 @@ impl Counts {
         }
     }
 
-    /// Returns each kind and outcome that there was, with the number of its questions.
+    /// Returns the class, outcome and count for every nonzero counter.
     #[must_use]
     pub fn all(&self) -> Vec<(&'static str, &'static str, u64)> {
         let kinds = Class::ALL.iter().map(|class| class.name()).chain(["malformed"]);

@@ -1,5 +1,5 @@
-//! Datagrams, and the addresses that they were sent to. A socket may serve all addresses of a machine, and a client takes an answer only
-//! from the one that it has asked (RFC 2181 section 4.1).
+//! A UDP socket for DNS that tracks the destination address of each datagram. The socket may be bound to a wildcard
+//! address, but a client accepts a response only from the address that it queried (RFC 2181 section 4.1).
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -12,18 +12,18 @@ use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, SockaddrSt
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
-/// Socket that answers from the address that was asked.
+/// A UDP socket that replies from the address to which the query was sent.
 #[derive(Debug)]
 pub(super) struct Datagrams(UdpSocket);
 
-/// The client, and the address of this machine that it has asked.
+/// The return path for a response: the client's address and the local address that the client queried.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Route {
     client: SocketAddr,
     asked: Option<Asked>,
 }
 
-/// An address of this machine, as the system tells it and takes it.
+/// A local address in the `PKTINFO` format of `recvmsg` and `sendmsg`.
 #[derive(Clone, Copy, Debug)]
 enum Asked {
     V4(in_pktinfo),
@@ -38,12 +38,12 @@ impl Route {
 }
 
 impl Datagrams {
-    /// Takes over a socket, and has the system tell which address a datagram was sent to.
+    /// Wraps `socket` and enables `PKTINFO`, so that the OS reports each datagram's destination address.
     pub(super) fn new(socket: std::net::UdpSocket) -> io::Result<Self> {
         let address = socket.local_addr()?;
         let set = match address {
             SocketAddr::V4(_) => setsockopt(&socket, Ipv4PacketInfo, &true),
-            // It also tells those of version 4, if the socket serves both.
+            // On a dual-stack socket, this option also covers IPv4 datagrams.
             SocketAddr::V6(_) => setsockopt(&socket, Ipv6RecvPacketInfo, &true),
         };
         if let Err(error) = set {
@@ -55,7 +55,7 @@ impl Datagrams {
         Ok(Self(UdpSocket::from_std(socket)?))
     }
 
-    /// Receives a datagram, and returns its length and where the answer goes.
+    /// Receives a datagram, and returns its length and the route for the response.
     pub(super) async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, Route)> {
         self.0.async_io(Interest::READABLE, || self.try_receive(buffer)).await
     }
@@ -67,7 +67,8 @@ impl Datagrams {
         let asked = received.cmsgs()?.find_map(|message| match message {
             ControlMessageOwned::Ipv4PacketInfo(info) => Some(Asked::V4(in_pktinfo { ipi_ifindex: 0, ..info })),
             ControlMessageOwned::Ipv6PacketInfo(info) => {
-                // The way back may be another one, but link-local addresses belong to an interface.
+                // The response may leave through any interface, except that a link-local address is tied to the
+                // interface that received the query.
                 let is_local = Ipv6Addr::from(info.ipi6_addr.s6_addr).is_unicast_link_local();
                 let ipi6_ifindex = if is_local { info.ipi6_ifindex } else { 0 };
                 Some(Asked::V6(in6_pktinfo { ipi6_ifindex, ..info }))
@@ -82,7 +83,7 @@ impl Datagrams {
         Ok((received.bytes, Route { client, asked }))
     }
 
-    /// Sends an answer the way back.
+    /// Sends a response to the client from the address that the client queried.
     pub(super) async fn send(&self, answer: &[u8], Route { client, asked }: Route) -> io::Result<()> {
         let (parts, client) = ([IoSlice::new(answer)], SockaddrStorage::from(client));
         let from = match &asked {
@@ -100,7 +101,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn answers_come_from_the_address_that_was_asked() {
+    async fn response_comes_from_the_queried_address() {
         for (server, clients) in [
             ("0.0.0.0:0", vec!["127.0.71.1", "127.0.71.2"]),
             ("[::]:0", vec!["127.0.71.3", "::1"]),

@@ -1,4 +1,4 @@
-//! Messages: questions read, answers written, and cut to what their receiver takes (RFC 1035, RFC 6891).
+//! Parses DNS queries and encodes responses, truncated to the size that the client accepts (RFC 1035, RFC 6891).
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -12,29 +12,30 @@ use lictor_core::dns::{Answer, Code, Data, Kind, Question, Record};
 use super::Options;
 use super::writer::{HEADER_BYTES, MIN_RECORD_BYTES, Section, Writer};
 
-/// Largest UDP message, received or sent, whatever a client says that it takes.
+/// The maximum size of a received or sent UDP message, regardless of the size that the client advertises.
 pub const MAX_UDP_BYTES: usize = 8192;
 
-/// Largest UDP message to a client that says nothing.
+/// The maximum size of a UDP response to a client that does not use EDNS.
 const PLAIN_UDP_BYTES: usize = 512;
 
-/// How a message has come.
+/// The transport over which a DNS message arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transport {
-    /// In a datagram.
+    /// A UDP datagram.
     Udp,
-    /// In a stream.
+    /// A TCP stream.
     Tcp,
 }
 
-/// A question as it has come.
+/// A parsed DNS query.
 #[derive(Debug)]
 pub struct Request(Message);
 
 impl Request {
-    /// Parses a message with one question. The error is the response to any other, or `None` if it deserves none.
+    /// Parses a query with exactly one question. For any other message, returns `Err` with the error response to send,
+    /// or `Err(None)` if the message should be ignored.
     pub fn parse(bytes: &[u8]) -> Result<Self, Option<Vec<u8>>> {
-        // A response is never answered: two servers would go on for ever.
+        // Never reply to a response, or two servers could exchange messages forever.
         let is_question = bytes.len() >= HEADER_BYTES && bytes[2] & 0x80 == 0;
         if !is_question {
             return Err(None);
@@ -50,14 +51,15 @@ impl Request {
         let Ok(message) = Message::from_vec(bytes) else { return refuse(ResponseCode::FormErr) };
         let [query] = &message.queries[..] else { return refuse(ResponseCode::FormErr) };
         match query.query_class {
-            // The upper half of this code is in the response's own record for EDNS (RFC 6891 section 6.1.3).
+            // The upper bits of this response code are carried in the response's EDNS record (RFC 6891 section 6.1.3).
             _ if message.version() > 0 => Err(Self(message).response(ResponseCode::BADVERS).to_vec().ok()),
             DNSClass::IN | DNSClass::ANY => Ok(Self(message)),
             _ => refuse(ResponseCode::Refused),
         }
     }
 
-    /// Makes a question for recursors about a name that an answer leads to. Returns `None` if DNS cannot have the name.
+    /// Builds a query for a recursor, to resolve a name that an answer refers to. Returns the request and its encoding,
+    /// or `None` if the name is not a valid DNS name.
     pub fn about(question: &Question, id: u16) -> Option<(Self, Vec<u8>)> {
         let kind = if question.kind == Kind::Aaaa { RecordType::AAAA } else { RecordType::A };
         let mut message = Message::new(id, MessageType::Query, OpCode::Query);
@@ -72,7 +74,8 @@ impl Request {
         name.trim_end_matches('.').to_owned()
     }
 
-    /// Returns the address for which a resolver asks, with the length of its known part (RFC 7871).
+    /// Returns the EDNS Client Subnet option (RFC 7871). A resolver uses this option to identify the network of the
+    /// original client.
     fn subnet(&self) -> Option<&ClientSubnet> {
         match self.0.edns.as_ref()?.option(EdnsCode::Subnet)? {
             EdnsOption::Subnet(subnet) => Some(subnet),
@@ -80,7 +83,8 @@ impl Request {
         }
     }
 
-    /// Returns the question that has come from an address at this time.
+    /// Converts the query to the engine's `Question`. `from` is the source address, and `time` is the Unix time in
+    /// seconds.
     pub fn question(&self, from: IpAddr, time: u32) -> Question {
         let kind = match self.0.queries.first().map(|query| query.query_type) {
             Some(RecordType::A) => Kind::A,
@@ -98,13 +102,13 @@ impl Request {
         Question { name: self.name(), kind, time, client: Some(client.to_canonical()) }
     }
 
-    /// Returns whether the client wants other servers to be asked.
+    /// Returns whether the client requested recursion (the RD flag).
     pub fn recursion_desired(&self) -> bool {
         self.0.metadata.recursion_desired
     }
 
-    /// Returns what a recursor says to this question; `None` if the message is no reply to it. One that was cut may end anywhere behind
-    /// the question, and one that reports an error may lack the question.
+    /// Classifies a recursor's response, or returns `None` if `bytes` is not a response to this query. A truncated
+    /// response may end anywhere after the question, and an error response may omit the question.
     pub fn reply_in(&self, bytes: &[u8]) -> Option<Reply> {
         let mut decoder = BinDecoder::new(bytes);
         let Header { metadata, counts } = Header::read(&mut decoder).ok()?;
@@ -130,10 +134,11 @@ impl Request {
         if self.0.edns.is_some() {
             let mut edns = Edns::new();
             edns.set_max_payload(MAX_UDP_BYTES as u16);
-            // RFC 3225 section 3.
+            // Copy the DO bit from the query (RFC 3225 section 3).
             edns.set_dnssec_ok(self.0.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok));
             if let Some(subnet) = self.subnet() {
-                // The answer is for nobody else: a query may have found what is near this address.
+                // Limit caching to this subnet, because a prepared query may have selected results that are near the
+                // client.
                 let mut subnet = *subnet;
                 subnet.set_scope_prefix(subnet.source_prefix());
                 edns.options_mut().insert(EdnsOption::Subnet(subnet));
@@ -143,31 +148,32 @@ impl Request {
         response
     }
 
-    /// Returns the response to a question that nobody has answered.
+    /// Returns a `SERVFAIL` response to this query.
     pub fn failed(&self) -> Vec<u8> {
         self.response(ResponseCode::ServFail).to_vec().unwrap_or_default()
     }
 
-    /// Returns the response to a question that a recursor did not answer, for its reason. Without a record for EDNS, the client tries again
-    /// without, too (RFC 6891 section 7).
+    /// Returns an error response that relays a recursor's error `code`. The response has no EDNS record, so that the
+    /// client also retries without EDNS (RFC 6891 section 7).
     pub fn failed_elsewhere(&self, code: ResponseCode) -> Vec<u8> {
         let mut response = self.response(code);
         response.edns = None;
         response.to_vec().unwrap_or_default()
     }
 
-    /// Returns how many records the client can take at most, and one more: whoever makes an answer need not go on behind that.
+    /// Returns the maximum number of records that a lookup needs to find. This number is one more than the client can
+    /// receive.
     pub fn most_records(&self, options: &Options, transport: Transport) -> usize {
-        self.most_answers(options, transport).min(self.most_bytes(transport) / MIN_RECORD_BYTES).saturating_add(1)
+        self.max_answers(options, transport).min(self.max_bytes(transport) / MIN_RECORD_BYTES).saturating_add(1)
     }
 
-    /// Returns how many answers the client gets, if they fit.
-    fn most_answers(&self, options: &Options, transport: Transport) -> usize {
+    /// Returns the limit on the number of answer records, ignoring the message size.
+    fn max_answers(&self, options: &Options, transport: Transport) -> usize {
         let is_plain = transport == Transport::Udp && self.0.edns.is_none();
         if is_plain { options.udp_answers } else { usize::MAX }
     }
 
-    fn most_bytes(&self, transport: Transport) -> usize {
+    fn max_bytes(&self, transport: Transport) -> usize {
         match (transport, &self.0.edns) {
             (Transport::Tcp, _) => usize::from(u16::MAX),
             (Transport::Udp, Some(edns)) => usize::from(edns.max_payload()).clamp(PLAIN_UDP_BYTES, MAX_UDP_BYTES),
@@ -175,7 +181,7 @@ impl Request {
         }
     }
 
-    /// Writes an answer, as much of it as the client takes.
+    /// Encodes `answer` as a response, truncated to the client's limits.
     pub fn answered(&self, answer: &Answer, options: &Options, transport: Transport) -> Vec<u8> {
         let code = match answer.code {
             Code::Found => ResponseCode::NoError,
@@ -188,7 +194,7 @@ impl Request {
         response.metadata.authoritative = is_ours;
         response.metadata.recursion_available = is_ours && !options.recursors.is_empty();
         let edns = response.edns.take().map(|edns| bytes_of(&WireRecord::from(&edns))).unwrap_or_default();
-        let (asked, most_bytes) = (self.name(), self.most_bytes(transport));
+        let (asked, max_bytes) = (self.name(), self.max_bytes(transport));
         let mut writer = Writer::new(bytes_of(&response), &asked, options.writes_out_names);
 
         let answers: Vec<&Record> = answer.answers.iter().filter(|record| writer.can_write(record)).collect();
@@ -197,12 +203,13 @@ impl Request {
         for record in answer.additionals.iter().filter(|record| writer.can_write(record)) {
             hosts.entry(&record.name).or_default().push(record);
         }
-        // What stands behind the answers needs its space, too.
+        // Reserve space for the sections that follow the answer section.
         let mut behind = edns.len() + authority.iter().map(|record| writer.measure(record)).sum::<usize>();
-        let (mut written, mut hosts_left) = (0, self.most_answers(options, transport));
+        let (mut written, mut hosts_left) = (0, self.max_answers(options, transport));
         let mut additionals = Vec::new();
         for record in &answers {
-            // Some hosts are as good as all. Texts and other names are not.
+            // The answer limit applies only to host records, because any subset of hosts is usable. TXT records and
+            // aliases are not interchangeable.
             if is_host(record) {
                 if hosts_left == 0 {
                     break;
@@ -211,7 +218,8 @@ impl Request {
             }
             let end = writer.end();
             writer.append(Section::Answer, record);
-            // The first answer that leads to a host brings its addresses, and the way there. Those of hosts that do not fit are left out.
+            // The first answer that refers to a host adds that host's aliases and addresses to the additional section.
+            // If some of these records do not fit, they are all omitted, and so is the answer.
             let mut addresses: Vec<&Record> = Vec::new();
             let mut next = record.target();
             while let Some(found) = next.and_then(|target| hosts.remove(target)) {
@@ -219,15 +227,15 @@ impl Request {
                 addresses.extend(found);
             }
             behind += addresses.iter().map(|record| writer.measure(record)).sum::<usize>();
-            if writer.len() + behind > most_bytes {
-                writer.go_back(end);
+            if writer.len() + behind > max_bytes {
+                writer.roll_back(end);
                 break;
             }
             written += 1;
             additionals.extend(addresses);
         }
         let (given, left) = answers.split_at(written);
-        // RFC 2181 section 9: the client has to know if it lacks what it needs.
+        // Set the TC flag if the response lacks records that the client needs (RFC 2181 section 9).
         let is_needed = left.iter().any(|record| !is_host(record)) || !given.iter().any(|record| is_host(record));
         let is_cut = !left.is_empty() && (options.marks_truncated || is_needed);
         authority.into_iter().for_each(|record| writer.append(Section::Authority, record));
@@ -235,31 +243,31 @@ impl Request {
         if !edns.is_empty() {
             writer.append_bytes(Section::Additional, &edns);
         }
-        if writer.len() > most_bytes {
+        if writer.len() > max_bytes {
             return self.failed();
         }
         writer.finish(is_cut)
     }
 }
 
-/// What a recursor has said.
+/// The kind of response that a recursor sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// An answer, if only that there is no such name.
+    /// A definitive answer, which may be `NXDOMAIN`.
     Answer {
-        /// Whether there is more over TCP.
+        /// Whether the response was truncated, so that the full answer requires TCP.
         is_cut: bool,
     },
-    /// It could not or would not answer, for this reason. Another recursor may.
+    /// The recursor failed or refused the query with this code. Another recursor may still answer.
     Failure(ResponseCode),
 }
 
-/// Returns whether a record is one of several hosts, each of which does what the client wants.
+/// Returns whether `record` identifies a host. A client can use any of the hosts in an answer, so some may be omitted.
 fn is_host(record: &Record) -> bool {
     matches!(record.data, Data::A(_) | Data::Aaaa(_) | Data::Srv { .. } | Data::Ns(_))
 }
 
-/// Returns the addresses and other names in the answer of a recursor.
+/// Returns the A, AAAA and CNAME records in a recursor's response.
 pub fn addresses_in(bytes: &[u8]) -> Vec<Record> {
     let text = |name: &Name| name.to_ascii().trim_end_matches('.').to_owned();
     let record = |record: WireRecord| {
@@ -275,7 +283,7 @@ pub fn addresses_in(bytes: &[u8]) -> Vec<Record> {
         .map_or_else(|_| Vec::new(), |answer| answer.answers.into_iter().filter_map(record).collect())
 }
 
-/// Returns what a message or a record is when it is sent.
+/// Encodes a message or a record in the wire format.
 fn bytes_of(part: &impl BinEncodable) -> Vec<u8> {
     part.to_bytes().unwrap_or_default()
 }

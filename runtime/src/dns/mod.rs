@@ -1,25 +1,26 @@
-//! The DNS interface: sockets and limits. [`lictor_core::dns`] decides what the answers are.
+//! The DNS server's sockets and limits. [`lictor_core::dns`] computes the answers.
 //!
 //! | file | subject |
 //! |---|---|
-//! | `answering.rs` | the way from a message to its response |
-//! | `counts.rs` | counts of questions, for operators |
-//! | `datagrams.rs` | UDP sockets that answer from the address that was asked |
-//! | `message.rs` | messages, and what fits into one |
-//! | `recursion.rs` | questions about other domains, which go to other servers |
-//! | `turns.rs` | turns for questions whose answers take long to make |
-//! | `writer.rs` | records as bytes |
+//! | `answering.rs` | turning a query into a response |
+//! | `counts.rs` | query metrics |
+//! | `datagrams.rs` | UDP sockets that reply from the address that was queried |
+//! | `message.rs` | parsing queries, and building and truncating responses |
+//! | `recursion.rs` | forwarding queries for external domains to upstream servers |
+//! | `slots.rs` | worker slots that schedule expensive queries fairly |
+//! | `writer.rs` | encoding records in the wire format |
 //!
-//! All of it runs on threads of its own: no number of questions holds up those that serve HTTP and other agents.
+//! The DNS server runs on dedicated threads, so a flood of queries cannot stall the threads that serve HTTP clients and
+//! other agents.
 
 mod answering;
 mod counts;
 mod datagrams;
 pub mod message;
 mod recursion;
+mod slots;
 #[cfg(test)]
 mod tests;
-mod turns;
 mod writer;
 
 use std::io;
@@ -47,35 +48,37 @@ pub use counts::Counts;
 use datagrams::Datagrams;
 use message::Transport;
 use recursion::Recursing;
-use turns::Turns;
+use slots::Slots;
 
-/// Most threads that serve the sockets. Most answers take microseconds.
+/// The maximum number of threads that serve the sockets. Most queries take only microseconds.
 const MAX_THREADS: usize = 4;
 
-/// Most questions that wait for their turn. More fail at once.
-const MAX_WAITING_TURNS: usize = 512;
+/// The capacity of the queue in which expensive queries wait for a worker slot. Further queries fail immediately.
+const MAX_WAITING_FOR_SLOT: usize = 512;
 
-/// Most questions that wait for an answer of other servers. More are dropped, and asked again by their clients.
+/// The maximum number of pending UDP queries, such as those waiting for another server. Further queries are dropped,
+/// and their clients retry.
 const MAX_WAITING: usize = 4096;
 
-/// Time for an answer, and for the next question on a TCP connection.
+/// The timeout for computing an answer, and the idle timeout of a TCP connection.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Options of the interface besides those of the answers.
+/// The DNS server's options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// What names mean, and how long answers count.
+    /// The options for resolving names, including the TTLs of answers.
     pub names: dns::Options,
-    /// Most answers over UDP to a client that does not say how much it takes (`udp_answer_limit`).
+    /// The maximum number of answer records in a UDP response (`udp_answer_limit`). The limit applies only to clients
+    /// that do not use EDNS.
     pub udp_answers: usize,
-    /// Whether clients are told that an answer is not complete (`enable_truncate`).
+    /// Whether to set the TC flag whenever a response omits answer records (`enable_truncate`).
     pub marks_truncated: bool,
-    /// Whether names are written out each time (`disable_compression`).
+    /// Whether name compression is disabled (`disable_compression`).
     pub writes_out_names: bool,
-    /// Servers for other domains, in the order in which they are asked (`recursors`).
+    /// The upstream DNS servers for external domains, in the order in which they are tried (`recursors`).
     pub recursors: Vec<SocketAddr>,
-    /// Time for each of them (`recursor_timeout`).
+    /// The timeout for each upstream DNS server (`recursor_timeout`).
     pub recursor_timeout: Duration,
 }
 
@@ -92,7 +95,7 @@ impl Default for Options {
     }
 }
 
-/// Sockets on one address.
+/// The UDP and TCP sockets for one listen address.
 #[derive(Debug)]
 pub struct Sockets {
     udp: std::net::UdpSocket,
@@ -103,7 +106,8 @@ impl Sockets {
     /// Opens a UDP and a TCP socket on the same port.
     ///
     /// # Errors
-    /// If the port is taken.
+    ///
+    /// Fails if a socket cannot be bound, for example because the port is in use.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
         let GossipSockets { udp, tcp } = GossipSockets::bind(address)?;
         udp.set_nonblocking(true)?;
@@ -111,31 +115,33 @@ impl Sockets {
         Ok(Self { udp, tcp })
     }
 
-    /// Returns the address, with the port that the system has chosen.
+    /// Returns the local address, including the port if the OS chose it.
     ///
     /// # Errors
-    /// If the system does not tell.
+    ///
+    /// Fails if the OS cannot report the socket's address.
     pub fn address(&self) -> io::Result<SocketAddr> {
         self.udp.local_addr()
     }
 }
 
-/// Running DNS server. Dropping it closes its sockets.
+/// A running DNS server. Dropping the server closes its sockets.
 #[derive(Debug)]
 pub struct Server {
-    /// Threads that serve nothing else. Only dropping takes them.
+    /// The server's dedicated tokio runtime, or `None` if there are no sockets. Taken only on drop.
     threads: Option<Runtime>,
     counts: Arc<Counts>,
     options: Arc<ArcSwap<Options>>,
-    /// The addresses of the sockets.
+    /// The local addresses of the server's sockets.
     own: Vec<SocketAddr>,
 }
 
 impl Server {
-    /// Answers questions on all these sockets, on threads of its own.
+    /// Starts serving DNS queries on `sockets`, using dedicated threads.
     ///
     /// # Errors
-    /// If the system refuses a thread.
+    ///
+    /// Fails if the threads cannot be started or a socket cannot be registered with them.
     pub fn start(sockets: Vec<Sockets>, options: Options, handle: Handle) -> io::Result<Self> {
         let own: Vec<SocketAddr> = sockets.iter().filter_map(|sockets| sockets.address().ok()).collect();
         let options = Arc::new(ArcSwap::from_pointee(without_own_recursors(options, &own)));
@@ -154,8 +160,8 @@ impl Server {
             options: Arc::clone(&options),
             handle,
             seed: AtomicU64::new(random_seed()),
-            // Half of the processors are left to others, whatever is asked.
-            turns: Turns::new((processors / 2).max(1), MAX_WAITING_TURNS),
+            // Expensive queries may use at most half of the CPUs, so that other work is not starved.
+            slots: Slots::new((processors / 2).max(1), MAX_WAITING_FOR_SLOT),
             waiting: Arc::new(Semaphore::new(MAX_WAITING)),
             recursing: Recursing::new(Share::Recursors.size()),
         });
@@ -177,14 +183,14 @@ impl Server {
         self.options.store(Arc::new(without_own_recursors(options, &self.own)));
     }
 
-    /// Returns the counts of questions, which go on with each one.
+    /// Returns the server's live query counters.
     #[must_use]
     pub const fn counts(&self) -> &Arc<Counts> {
         &self.counts
     }
 }
 
-/// Removes the recursors that are this agent itself. A question to one of them would loop.
+/// Removes any recursor that points to this agent itself, because queries forwarded there would loop.
 fn without_own_recursors(mut options: Options, own: &[SocketAddr]) -> Options {
     options.recursors.retain(|recursor| {
         let is_own = own.iter().any(|own| serves(*own, *recursor));
@@ -196,10 +202,10 @@ fn without_own_recursors(mut options: Options, own: &[SocketAddr]) -> Options {
     options
 }
 
-/// Returns whether a socket of this agent has what is sent to an address.
+/// Returns whether packets sent to `address` would reach a socket bound to the local address `own`.
 fn serves(own: SocketAddr, address: SocketAddr) -> bool {
     let is_any = own.ip().is_unspecified() && (own.is_ipv6() || address.is_ipv4());
-    // Only an address of this machine can be bound.
+    // Binding succeeds only if the address belongs to this machine.
     let is_here = || std::net::UdpSocket::bind((address.ip(), 0)).is_ok();
     own == address || is_any && own.port() == address.port() && is_here()
 }
@@ -207,22 +213,22 @@ fn serves(own: SocketAddr, address: SocketAddr) -> bool {
 impl Drop for Server {
     fn drop(&mut self) {
         if let Some(threads) = self.threads.take() {
-            // What is still being answered has nobody to wait for it.
+            // Do not wait for queries that are still in progress.
             threads.shutdown_background();
         }
     }
 }
 
-/// Answers questions.
+/// The state shared by all tasks that answer DNS queries.
 struct Resolver {
     counts: Arc<Counts>,
     options: Arc<ArcSwap<Options>>,
     handle: Handle,
-    /// Seed of the next answer's order.
+    /// The seed for shuffling the records of the next answer.
     seed: AtomicU64,
-    /// Turns for answers that take long to make.
-    turns: Turns,
-    /// One permit for each question over UDP that is not answered at once.
+    /// The worker slots for expensive queries.
+    slots: Slots,
+    /// The permits for pending UDP queries. A query holds one permit if it cannot be answered immediately.
     waiting: Arc<Semaphore>,
     recursing: Recursing,
 }
@@ -233,7 +239,7 @@ impl Resolver {
         loop {
             let (length, route) = match socket.receive(&mut buffer).await {
                 Ok(received) => received,
-                // Such as that a client has closed its port: no reason to stop.
+                // Errors such as a client's closed port affect only one query, so keep serving.
                 Err(error) => {
                     tracing::debug!("dns: cannot receive a UDP query: {error}");
                     tokio::task::yield_now().await;
@@ -243,7 +249,8 @@ impl Resolver {
             let (resolver, question) = (Arc::clone(&self), buffer[..length].to_vec());
             let mut answering =
                 Box::pin(async move { resolver.respond(&question, route.client(), Transport::Udp).await });
-            // Servers know most answers at once. What takes longer does not hold up the next question.
+            // Servers can answer most queries immediately. A slower query moves to a separate task so that it does not
+            // delay the next one.
             match std::future::poll_fn(|cx| Poll::Ready(answering.as_mut().poll(cx))).await {
                 Poll::Ready(Some(answer)) => drop(socket.send(&answer, route).await),
                 Poll::Ready(None) => {}
@@ -261,7 +268,8 @@ impl Resolver {
         }
     }
 
-    /// Serves connections within these limits, which all listeners share. When all places are taken, the next client waits for one.
+    /// Accepts and serves TCP connections. All listeners share one total connection limit and one per-address limit. At
+    /// the total limit, new clients wait until a connection closes.
     async fn serve_tcp(self: Arc<Self>, listener: TcpListener, (places, addresses): (Arc<Semaphore>, Addresses)) {
         let mut connections = JoinSet::new();
         let mut refusals = Refusals::of(&listener);
@@ -304,7 +312,7 @@ impl Resolver {
         }
     }
 
-    /// Answers the questions of a connection, one after the other.
+    /// Answers the queries on one TCP connection sequentially.
     async fn serve_connection(self: &Arc<Self>, mut stream: TcpStream, from: IpAddr) -> io::Result<()> {
         loop {
             let mut length = [0; 2];
@@ -314,7 +322,7 @@ impl Resolver {
             }
             let mut question = Vec::new();
             let length = u64::from(u16::from_be_bytes(length));
-            // It grows with what comes.
+            // The buffer grows as data arrives, instead of being sized by the untrusted length prefix.
             timeout(IDLE_TIMEOUT, (&mut stream).take(length).read_to_end(&mut question)).await??;
             let answering = timeout(ANSWER_TIMEOUT * 2, self.respond(&question, from, Transport::Tcp)).await?;
             let Some(answer) = answering else { return Ok(()) };

@@ -1,5 +1,6 @@
-//! Questions about other domains: other servers are asked as the client has asked, one after the other. One that was silent while
-//! another has answered is asked last for a while, so that not every question waits for it.
+//! Forwards queries for external domains to upstream DNS servers (recursors). Each query is sent unchanged to one
+//! recursor at a time. If one recursor times out and another answers, the unresponsive recursor is tried last until it
+//! responds again. This keeps a dead recursor from delaying every query.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,51 +19,55 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::Resolver;
 use super::message::{Reply, Request, Transport, addresses_in};
 
-/// Time after which a silent recursor is tried again.
-const AGAIN_AFTER: Duration = Duration::from_secs(10);
+/// The interval at which an unresponsive recursor is probed.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Questions that wait for a recursor. Each has a socket of its own, so they may take only their share of the descriptors.
+/// The shared state of recursive queries. Each pending query uses one socket, so the file descriptor budget limits the
+/// number of pending queries.
 pub(super) struct Recursing {
     most: usize,
     places: Semaphore,
-    /// Questions for which there was no place.
-    refused: Lines,
-    /// Questions that a recursor did not answer.
-    unanswered: Lines,
-    silent: Arc<Mutex<Silent>>,
+    /// The log for queries that were rejected because too many were pending.
+    refused: RateLimitedLog,
+    /// The log for queries that a recursor failed to answer.
+    unanswered: RateLimitedLog,
+    silent: Arc<Mutex<Unresponsive>>,
 }
 
 impl Recursing {
     pub(super) fn new(most: usize) -> Self {
-        let lines = |what| Lines(Arc::new((what, Mutex::default())));
+        let lines = |what| RateLimitedLog(Arc::new((what, Mutex::default())));
         let (refused, unanswered) = (lines("were rejected"), lines("got no answer from an upstream DNS server"));
         Self { most, places: Semaphore::new(most), refused, unanswered, silent: Arc::default() }
     }
 }
 
-/// The recursors that were silent while another one answered, and when each is tried again.
+/// The unresponsive recursors, each with the time of its next probe. A recursor is added if it times out and another
+/// recursor then answers the same query.
 #[derive(Debug, Default)]
-struct Silent(BTreeMap<SocketAddr, Instant>);
+struct Unresponsive(BTreeMap<SocketAddr, Instant>);
 
-impl Silent {
-    /// Returns the recursors in the order in which they are asked. Forgets those that a reload has removed.
+impl Unresponsive {
+    /// Returns the recursors in query order, with the unresponsive recursors last. Also forgets any recursor that a
+    /// configuration reload has removed.
     fn order(&mut self, recursors: &[SocketAddr]) -> Vec<SocketAddr> {
         self.0.retain(|recursor, _| recursors.contains(recursor));
         let (silent, others): (Vec<_>, Vec<_>) = recursors.iter().partition(|recursor| self.0.contains_key(recursor));
         [others, silent].concat()
     }
 
-    /// Returns a recursor that is to be tried again. The next attempt comes later.
+    /// Returns an unresponsive recursor that is due for a probe, and schedules its next probe.
     fn due(&mut self, now: Instant) -> Option<SocketAddr> {
         let (recursor, again) = self.0.iter_mut().find(|(_, again)| **again <= now)?;
-        *again = now + AGAIN_AFTER;
+        *again = now + PROBE_INTERVAL;
         Some(*recursor)
     }
 
-    /// Notes that a recursor has answered, after those that were silent.
+    /// Records the outcome of a query. `answered` is the recursor that responded, and `silent` lists the recursors that
+    /// timed out before that.
     fn note(&mut self, answered: SocketAddr, silent: &[SocketAddr], now: Instant) {
         self.0.remove(&answered);
-        self.0.extend(silent.iter().map(|recursor| (*recursor, now + AGAIN_AFTER)));
+        self.0.extend(silent.iter().map(|recursor| (*recursor, now + PROBE_INTERVAL)));
     }
 }
 
@@ -70,11 +75,12 @@ fn locked<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Lines of the log about questions of one kind, which no number of them can flood: the first has its own, others are counted.
+/// A rate-limited log for one kind of query failure. The first failure is logged in full, and later ones are only
+/// counted.
 #[derive(Clone)]
-struct Lines(Arc<(&'static str, Mutex<Repeated<Instant>>)>);
+struct RateLimitedLog(Arc<(&'static str, Mutex<Repeated<Instant>>)>);
 
-impl Lines {
+impl RateLimitedLog {
     fn note(&self, why: fmt::Arguments<'_>) {
         if self.repeated().note(Instant::now()) {
             tracing::warn!("dns: {why}");
@@ -82,7 +88,7 @@ impl Lines {
         }
     }
 
-    /// Logs how many were counted, as long as there are more.
+    /// Periodically logs the number of suppressed failures, until no more occur.
     async fn report(self) {
         while let Some(due) = self.due() {
             sleep_until(due).await;
@@ -101,8 +107,8 @@ impl Lines {
 }
 
 impl Resolver {
-    /// Returns the first answer of a recursor. One that reports an error is followed by the next. A question for which there is no descriptor
-    /// fails at once.
+    /// Forwards a query to each recursor in order and returns the first answer, skipping recursors that fail. Returns
+    /// `SERVFAIL` immediately if too many queries are pending.
     pub(super) async fn ask_recursors(&self, question: &[u8], request: &Request, transport: Transport) -> Vec<u8> {
         let Recursing { most, places, refused, unanswered, silent } = &self.recursing;
         let Ok(_place) = places.try_acquire() else {
@@ -145,7 +151,8 @@ impl Resolver {
         failure.map_or_else(|| request.failed(), |code| request.failed_elsewhere(code))
     }
 
-    /// Asks a silent recursor the question that others answer meanwhile. Once it says anything it has its place again.
+    /// Probes an unresponsive recursor in the background with a copy of `question`. Any response restores the recursor
+    /// to its configured position.
     fn try_again(&self, recursor: SocketAddr, question: &[u8], transport: Transport) {
         let limit = self.options.load().recursor_timeout;
         let (question, silent) = (question.to_vec(), Arc::clone(&self.recursing.silent));
@@ -157,7 +164,7 @@ impl Resolver {
         });
     }
 
-    /// Returns what recursors know about a name that an answer leads to.
+    /// Uses the recursors to resolve a name that an answer refers to. Returns the name's records.
     pub(super) async fn ask_recursors_about(&self, question: &Question) -> Vec<Record> {
         let Some((request, bytes)) = Request::about(question, self.rng().below(1 << 16) as u16) else {
             return Vec::new();
@@ -170,7 +177,7 @@ impl Resolver {
     }
 }
 
-/// Asks a recursor, and returns its message with what it says.
+/// Sends a query to one recursor. Returns the raw response and its classification.
 async fn ask(
     recursor: SocketAddr,
     question: &[u8],
@@ -179,12 +186,12 @@ async fn ask(
 ) -> io::Result<(Vec<u8>, Reply)> {
     match transport {
         Transport::Udp => {
-            // A port of its own for each question: who would forge an answer has to guess it.
+            // Each query uses a new source port, which an attacker would have to guess to forge a response.
             let any = if recursor.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
             let socket = UdpSocket::bind(SocketAddr::new(any, 0)).await?;
             socket.connect(recursor).await?;
             socket.send(question).await?;
-            // The client may take more than this agent sends by itself.
+            // The client may accept larger responses than this agent would generate itself.
             let mut buffer = vec![0; usize::from(u16::MAX)];
             loop {
                 let length = socket.recv(&mut buffer).await?;
@@ -212,17 +219,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silent_recursors_are_asked_last_until_they_answer() {
-        let (mut silent, now) = (Silent::default(), Instant::now());
+    fn unresponsive_recursors_are_tried_last_until_they_respond() {
+        let (mut silent, now) = (Unresponsive::default(), Instant::now());
         let [a, b, c, d] = [1, 2, 3, 4].map(|last| SocketAddr::from(([10, 0, 0, last], 53)));
         silent.note(c, &[a, b], now);
         assert_eq!(silent.order(&[a, b, c, d]), [c, d, a, b]);
         assert_eq!(silent.due(now), None);
-        let later = now + AGAIN_AFTER;
+        let later = now + PROBE_INTERVAL;
         assert_eq!([(); 3].map(|()| silent.due(later)), [Some(a), Some(b), None], "each is tried once");
         silent.note(a, &[], later);
         assert_eq!(silent.order(&[a, b, c, d]), [a, c, d, b]);
         assert_eq!(silent.order(&[a]), [a]);
-        assert_eq!(silent.due(later + AGAIN_AFTER), None, "a removed recursor is not tried again");
+        assert_eq!(silent.due(later + PROBE_INTERVAL), None, "a removed recursor is not tried again");
     }
 }

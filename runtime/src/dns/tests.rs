@@ -1,4 +1,4 @@
-//! Messages from anybody, and answers of any size.
+//! Tests the parsing of arbitrary DNS messages, and the encoding and truncation of responses.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ fn refusal(bytes: &[u8]) -> Option<ResponseCode> {
 }
 
 #[test]
-fn what_is_no_question_is_refused_or_dropped() {
+fn invalid_query_is_rejected_or_dropped() {
     let whole = question("web.service.consul.", RecordType::A).to_vec().unwrap();
     assert!(Request::parse(&whole).is_ok());
     assert_eq!(refusal(&whole[..11]), None, "it has no header");
@@ -44,14 +44,14 @@ fn what_is_no_question_is_refused_or_dropped() {
     let mut chaos = question("version.bind.", RecordType::TXT);
     chaos.queries[0].query_class = DNSClass::CH;
     assert_eq!(refusal(&chaos.to_vec().unwrap()), Some(ResponseCode::Refused));
-    // A name that points at itself.
+    // This name is a compression pointer to itself.
     let mut looping = whole[..12].to_vec();
     looping.extend([0xc0, 12, 0, 1, 0, 1]);
     assert_eq!(refusal(&looping), Some(ResponseCode::FormErr));
 }
 
 #[test]
-fn an_agent_is_no_recursor_of_its_own() {
+fn agent_recognizes_its_own_address_as_a_recursor() {
     let serves = |own: &str, address: &str| serves(own.parse().unwrap(), address.parse().unwrap());
     assert!(serves("127.0.71.1:8600", "127.0.71.1:8600"));
     assert!(serves("0.0.0.0:8600", "127.0.71.1:8600") && serves("[::]:8600", "127.0.71.1:8600"));
@@ -60,7 +60,7 @@ fn an_agent_is_no_recursor_of_its_own() {
 }
 
 #[test]
-fn damaged_questions_do_no_harm() {
+fn corrupted_queries_do_not_panic() {
     let whole = question("_web._tcp.service.dc1.consul.", RecordType::SRV).to_vec().unwrap();
     let mut rng = Rng::seeded(3);
     for _ in 0..20_000 {
@@ -77,7 +77,7 @@ fn damaged_questions_do_no_harm() {
 }
 
 #[test]
-fn long_texts_arrive_whole() {
+fn long_txt_record_is_encoded_in_full() {
     let request = Request::parse(&question("n1.node.consul.", RecordType::TXT).to_vec().unwrap()).unwrap();
     let text = "x".repeat(300);
     let record = Record { name: "n1.node.consul".into(), ttl: 0, data: Data::Txt(text.clone()) };
@@ -87,7 +87,7 @@ fn long_texts_arrive_whole() {
     assert_eq!(answer.answers[0].data.to_string(), text);
 }
 
-/// Returns the response to a question with these answers and additionals, without EDNS.
+/// Encodes these answer and additional records for a UDP query without EDNS, and returns the parsed response.
 fn plainly_answered(name: &str, kind: RecordType, answers: Vec<Record>, additionals: Vec<Record>) -> Message {
     let request = Request::parse(&question(name, kind).to_vec().unwrap()).unwrap();
     let answer = Answer { answers, additionals, ..Answer::default() };
@@ -95,7 +95,7 @@ fn plainly_answered(name: &str, kind: RecordType, answers: Vec<Record>, addition
 }
 
 #[test]
-fn clients_are_told_of_texts_that_do_not_fit() {
+fn omitted_txt_records_set_the_tc_flag() {
     let text = |length: usize| Record { name: "n1.node.consul".into(), ttl: 0, data: Data::Txt("x".repeat(length)) };
     for (lengths, written, is_cut) in
         [(vec![500], 0, true), (vec![200, 200, 200], 2, true), (vec![9; 12], 12, false), (vec![300], 1, false)]
@@ -107,7 +107,7 @@ fn clients_are_told_of_texts_that_do_not_fit() {
 }
 
 #[test]
-fn other_names_come_with_what_is_behind_them() {
+fn aliases_are_sent_with_their_addresses() {
     let record = |name: &str, data| Record { name: name.into(), ttl: 0, data };
     let alias = |name: &str, other: &str| record(name, Data::Cname(other.into()));
     let hosts = |name: &str| (0..5).map(|n| record(name, Data::A([10, 0, 0, n].into()))).collect::<Vec<_>>();
@@ -128,7 +128,7 @@ fn other_names_come_with_what_is_behind_them() {
 }
 
 #[test]
-fn clients_of_a_later_edns_learn_the_version() {
+fn unsupported_edns_version_returns_badvers() {
     let mut asked = question("web.service.consul.", RecordType::A);
     let mut edns = Edns::new();
     edns.set_version(1);
@@ -136,7 +136,7 @@ fn clients_of_a_later_edns_learn_the_version() {
     asked.set_edns(edns.clone());
     let bytes = Request::parse(&asked.to_vec().unwrap()).unwrap_err().unwrap();
     let refusal = parsed(&bytes);
-    // The code is that of a bad signature, too.
+    // `BADVERS` and `BADSIG` share the code 16, so compare the number.
     assert_eq!((u16::from(refusal.metadata.response_code), refusal.version()), (16, 0));
     assert_eq!(refusal.queries, asked.queries);
     edns.set_version(0);
@@ -147,7 +147,7 @@ fn clients_of_a_later_edns_learn_the_version() {
 }
 
 #[test]
-fn what_recursors_say_is_an_answer_or_a_failure() {
+fn recursor_response_is_classified_as_answer_or_failure() {
     let asked = question("a.example.", RecordType::A);
     let request = Request::parse(&asked.to_vec().unwrap()).unwrap();
     let reply = |code, change: fn(&mut Message)| {
@@ -168,7 +168,7 @@ fn what_recursors_say_is_an_answer_or_a_failure() {
     assert_eq!(reply(ResponseCode::NoError, |reply| reply.metadata.id = 8), None);
     assert_eq!(reply(ResponseCode::ServFail, |reply| reply.queries[0].query_type = RecordType::AAAA), None);
     assert_eq!(request.reply_in(&asked.to_vec().unwrap()), None, "it is the question");
-    // A reply that ends inside a record.
+    // This truncated response ends in the middle of a record.
     let mut cut = Message::response(7, OpCode::Query);
     cut.queries.clone_from(&asked.queries);
     cut.metadata.truncation = true;
@@ -178,7 +178,8 @@ fn what_recursors_say_is_an_answer_or_a_failure() {
     assert_eq!(request.reply_in(&cut), Some(Reply::Answer { is_cut: true }));
 }
 
-/// Answers with so many hosts. Returns the number of answers and additionals, and the length.
+/// Encodes a response with `count` SRV records. Returns the number of answer records, the number of additional records,
+/// the size in bytes and the TC flag.
 fn answered(count: u8, edns: Option<u16>, transport: Transport) -> (usize, usize, usize, bool) {
     let mut asked = question("web.service.consul.", RecordType::SRV);
     if let Some(size) = edns {
@@ -204,7 +205,7 @@ fn answered(count: u8, edns: Option<u16>, transport: Transport) -> (usize, usize
 }
 
 #[test]
-fn answers_are_cut_to_what_the_client_takes() {
+fn responses_are_truncated_to_the_client_limit() {
     assert_eq!(answered(2, None, Transport::Udp).0, 2);
     let (answers, additionals, length, truncated) = answered(200, None, Transport::Udp);
     assert!((answers, additionals) == (3, 3) && length <= 512 && truncated, "{answers} {additionals} {length}");
@@ -216,7 +217,7 @@ fn answers_are_cut_to_what_the_client_takes() {
     assert_eq!((answers, additionals, truncated), (200, 200, false));
 }
 
-/// Returns a message, which must end where its last record does.
+/// Parses a message and asserts that no bytes follow its last record.
 fn parsed(bytes: &[u8]) -> Message {
     let mut decoder = BinDecoder::new(bytes);
     let message = Message::read(&mut decoder).unwrap();
@@ -224,7 +225,7 @@ fn parsed(bytes: &[u8]) -> Message {
     message
 }
 
-/// Returns a record as the core has it.
+/// Converts a decoded record to the engine's `Record`.
 fn record_of(record: &WireRecord) -> Record {
     let text = |name: &Name| name.to_ascii().trim_end_matches('.').to_owned();
     let data = match &record.data {
@@ -252,7 +253,7 @@ fn random_name(rng: &mut Rng) -> String {
 }
 
 #[test]
-fn random_answers_arrive_as_far_as_they_fit() {
+fn random_answers_include_every_record_that_fits() {
     const ASKED: &str = "web.service.consul";
     let mut rng = Rng::seeded(5);
     let mut cut = 0;
@@ -317,7 +318,8 @@ fn random_answers_arrive_as_far_as_they_fit() {
             .filter(|record| matches!(record.data, Data::A(_) | Data::Aaaa(_) | Data::Srv { .. } | Data::Ns(_)));
         if got.len() < possible.len() && !(most_bytes == 512 && hosts.count() == 20) {
             cut += 1;
-            // The next one and its address do not fit: two names of 253 bytes, a text, and what is fixed.
+            // Assert that the next record and its address did not fit. Together they take at most three names of 255
+            // bytes, a TXT string and the fixed fields.
             let text = if let Data::Txt(text) = &possible[got.len()].data { text.len() + 3 } else { 0 };
             assert!(bytes.len() + 3 * 255 + 60 + text > most_bytes, "{} of {most_bytes}", bytes.len());
         }
@@ -326,7 +328,7 @@ fn random_answers_arrive_as_far_as_they_fit() {
 }
 
 #[test]
-fn names_that_the_core_takes_are_names_to_other_implementations() {
+fn name_validation_agrees_with_hickory() {
     let mut rng = Rng::seeded(8);
     for _ in 0..20_000 {
         let letters: Vec<u8> = (0..rng.below(8)).map(|_| b"ab1-_*. ./,"[rng.below(11) as usize]).collect();
@@ -336,7 +338,8 @@ fn names_that_the_core_takes_are_names_to_other_implementations() {
     }
 }
 
-/// Returns the processor time for an answer with the hosts of a service. Others that run at the same time do not count.
+/// Returns the time needed to answer a query for a service with `count` instances. Measures thread CPU time, so
+/// concurrent tests do not affect the result.
 fn cost(count: u32, transport: Transport) -> Duration {
     let options = Options::default();
     let instance = |number: u32| {
@@ -369,10 +372,10 @@ fn cost(count: u32, transport: Transport) -> Duration {
 }
 
 #[test]
-fn cost_of_an_answer_grows_no_faster_than_the_service() {
+fn answer_cost_is_linear_in_the_number_of_instances() {
     for transport in [Transport::Tcp, Transport::Udp] {
         let (small, large) = (cost(500, transport), cost(16_000, transport));
-        // 32 times the instances. Were each compared with each other, it would be a thousand times the cost.
+        // With 32 times as many instances, a quadratic algorithm would cost about 1,000 times as much.
         assert!(large < small * 150, "{transport:?}: {small:?} and {large:?}");
     }
 }

@@ -1,32 +1,34 @@
-//! The records of an answer as bytes, each written once, and as many as the client takes.
+//! Encodes the records of a DNS response in the wire format, with name compression. If a record exceeds the client's
+//! size limit, the writer can remove it without encoding the whole message again.
 //!
-//! The encoder of `hickory-proto` refers to the first 120 names of a message and writes out all others (its bound on the cost of a
-//! search through them). So large answers would hold fewer than half of the records that fit.
+//! This module does not use the `hickory-proto` encoder, which bounds its search cost by compressing only the first 120
+//! names of a message. With that encoder, large responses would hold fewer than half as many records.
 
 use std::collections::HashMap;
 
 use lictor_core::dns::{Data, Record, is_valid};
 
-/// Size of a message's header.
+/// The size of a DNS message header.
 pub(super) const HEADER_BYTES: usize = 12;
 
-/// Greatest offset to which a name can refer (RFC 1035 section 4.1.4), and the bits that mark such a reference.
-const MAX_REFERENCE: usize = 0x3fff;
+/// The maximum offset in a compression pointer (RFC 1035 section 4.1.4). The next constant holds the bits that mark a
+/// pointer.
+const MAX_POINTER_OFFSET: usize = 0x3fff;
 const REFERENCE: u16 = 0xc000;
 
-/// Size of a record without its names and data: type, class, TTL and length.
+/// The size of a record's fixed fields: type, class, TTL and data length.
 const FIXED_BYTES: usize = 10;
 
-/// Size of the smallest record, an address whose name is a reference.
+/// The minimum size of a record. The smallest record is an A record with a compression pointer as its name.
 pub(super) const MIN_RECORD_BYTES: usize = 2 + FIXED_BYTES + 4;
 
-/// Most bytes in one of the strings that make up a text.
+/// The maximum length of one string in a TXT record.
 const TEXT_BYTES: usize = 255;
 
-/// Times of the zone in seconds: refresh, retry, expire, and how long the lack of a record counts.
+/// The SOA timers in seconds: refresh, retry, expire and the TTL for negative caching.
 const ZONE_TIMES: [u32; 4] = [3600, 600, 86_400, 0];
 
-/// The section of a message to which a record belongs, by its place among the counts in the header.
+/// A section of a DNS message. The discriminant is the index of the section's record count in the header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Section {
     Answer = 1,
@@ -34,21 +36,21 @@ pub(super) enum Section {
     Additional = 3,
 }
 
-/// Writer of a message that begins with a header and a question.
+/// Appends records to a message that already contains a header and a question.
 #[derive(Debug)]
 pub(super) struct Writer<'a> {
     bytes: Vec<u8>,
-    /// The name that was asked for. It may be one that no record could have otherwise.
+    /// The queried name. A record may always use this name, even if the name is not valid in DNS.
     asked: &'a str,
-    /// The offset of each name that was written, and of what follows each of its labels; `None` if names are always written out.
+    /// The offset of every name and name suffix written so far, or `None` if compression is disabled.
     known: Option<HashMap<&'a str, u16>>,
-    /// The names in `known`, in their order.
+    /// The keys of `known` in insertion order, for rolling back.
     order: Vec<&'a str>,
-    /// Numbers of questions, answers, and records of the other sections.
+    /// The number of entries in the question, answer, authority and additional sections.
     counts: [u16; 4],
 }
 
-/// An earlier end of a message.
+/// A checkpoint to which the message can be rolled back.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct End {
     length: usize,
@@ -57,11 +59,12 @@ pub(super) struct End {
 }
 
 impl<'a> Writer<'a> {
-    /// Continues a message that ends with its question.
+    /// Creates a writer that appends to `bytes`. The message in `bytes` must end with the question, and `asked` is the
+    /// queried name.
     pub(super) fn new(bytes: Vec<u8>, asked: &'a str, writes_out_names: bool) -> Self {
         let known = (!writes_out_names).then(HashMap::new);
         let mut writer = Self { bytes, asked, known, order: Vec::new(), counts: [1, 0, 0, 0] };
-        // A label and the dot behind it take as much space as the label's length and itself.
+        // On the wire, a length byte replaces each dot, so the offsets in the text match the encoded offsets.
         let ends = asked.match_indices('.').map(|(dot, _)| dot + 1);
         for at in std::iter::once(0).chain(ends).filter(|_| is_valid(asked)) {
             writer.remember(&asked[at..], HEADER_BYTES + at);
@@ -69,12 +72,13 @@ impl<'a> Writer<'a> {
         writer
     }
 
-    /// Returns the size of the message.
+    /// Returns the current size of the message in bytes.
     pub(super) fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Returns whether DNS can have a record: nodes may have names with blanks.
+    /// Returns whether all names in `record` are valid in DNS. A node name can be invalid, for example if it contains
+    /// spaces.
     pub(super) fn can_write(&self, record: &Record) -> bool {
         let target = record.target().or(match &record.data {
             Data::Ptr(name) => Some(name.as_str()),
@@ -89,28 +93,29 @@ impl<'a> Writer<'a> {
         self.counts[section as usize] += 1;
     }
 
-    /// Appends a record that was written elsewhere, and has no name but that of the root.
+    /// Appends an already encoded record, which must not contain any name other than the root.
     pub(super) fn append_bytes(&mut self, section: Section, record: &[u8]) {
         self.bytes.extend_from_slice(record);
         self.counts[section as usize] += 1;
     }
 
-    /// Returns how much space a record takes at the end of the message. Behind other records it takes no more.
+    /// Returns the size that `record` would have if it were appended now. The size is an upper bound, because the
+    /// record may compress better if it is appended later.
     pub(super) fn measure(&mut self, record: &'a Record) -> usize {
         let end = self.end();
         self.write(record);
         let size = self.bytes.len() - end.length;
-        self.go_back(end);
+        self.roll_back(end);
         size
     }
 
-    /// Returns the end of the message, for [`go_back`](Self::go_back).
+    /// Returns a checkpoint at the current end of the message, for `roll_back`.
     pub(super) fn end(&self) -> End {
         End { length: self.bytes.len(), names: self.order.len(), counts: self.counts }
     }
 
-    /// Removes what was appended since then.
-    pub(super) fn go_back(&mut self, end: End) {
+    /// Removes everything that was appended after the checkpoint `end`.
+    pub(super) fn roll_back(&mut self, end: End) {
         self.bytes.truncate(end.length);
         self.counts = end.counts;
         if let Some(known) = &mut self.known {
@@ -120,7 +125,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Returns the message. `is_truncated` tells the client that there is more.
+    /// Completes the header and returns the message. `is_truncated` sets the TC flag.
     pub(super) fn finish(mut self, is_truncated: bool) -> Vec<u8> {
         self.bytes[2] |= u8::from(is_truncated) << 1;
         for (section, count) in self.counts.into_iter().enumerate() {
@@ -169,12 +174,13 @@ impl<'a> Writer<'a> {
                 self.bytes.extend(ZONE_TIMES.iter().flat_map(|time| time.to_be_bytes()));
             }
         }
-        // No message holds a record whose length does not fit.
+        // A record whose length overflows 16 bits exceeds every message size limit, so it is never sent.
         let length = u16::try_from(self.bytes.len() - length_at - 2).unwrap_or(u16::MAX);
         self.bytes[length_at..length_at + 2].copy_from_slice(&length.to_be_bytes());
     }
 
-    /// Writes a name, or what it has before a name that stands in the message already.
+    /// Writes a name. If a suffix of the name is already in the message, replaces the longest such suffix with a
+    /// compression pointer.
     fn name(&mut self, name: &'a str) {
         let mut rest = name;
         if name == self.asked && !is_valid(name) {
@@ -202,7 +208,7 @@ impl<'a> Writer<'a> {
     }
 
     fn remember(&mut self, name: &'a str, at: usize) {
-        if let Some(known) = self.known.as_mut().filter(|_| at <= MAX_REFERENCE) {
+        if let Some(known) = self.known.as_mut().filter(|_| at <= MAX_POINTER_OFFSET) {
             known.insert(name, at as u16);
             self.order.push(name);
         }

@@ -1,4 +1,4 @@
-//! The guard's own process.
+//! The guard process. It runs a command on behalf of a parent process, and kills the command if the parent dies.
 
 use std::ffi::OsString;
 use std::io::{self, IoSliceMut, Write as _};
@@ -19,12 +19,13 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::{ENDED, FAILED, GROUP, INPUT, MESSAGE_BYTES, RELEASE, STARTED};
 
-/// Signals that must not end a guard: it ends when its owner does, and not before. (SIGKILL cannot be ignored.)
+/// The signals that the guard ignores, so that it does not exit before its parent. SIGKILL cannot be ignored.
 const IGNORED_SIGNALS: [SignalKind; 4] =
     [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit(), SignalKind::terminate()];
 
-/// Runs a guard: starts the command in the arguments after [`COMMAND`](super::COMMAND), and ends when its owner ends or
-/// releases it. The standard input is the socket to the owner.
+/// Runs the guard process, which starts a command. The arguments after [`COMMAND`](super::COMMAND) specify that
+/// command. The guard exits when its parent process exits or releases the guard. Standard input must be the socket to
+/// the parent.
 #[must_use]
 pub fn run(arguments: &[OsString]) -> ExitCode {
     let served = tokio::runtime::Builder::new_current_thread()
@@ -44,7 +45,7 @@ async fn serve(arguments: &[OsString]) -> io::Result<()> {
     let [group, input, files, program, arguments @ ..] = arguments else {
         return Err(io::Error::new(
             io::ErrorKind::InvalidInput,
-            "this is an internal command and cannot be run directly",
+            "this command is for Lictor's internal use and cannot be run directly",
         ));
     };
     let socket = StdUnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
@@ -68,11 +69,12 @@ async fn serve(arguments: &[OsString]) -> io::Result<()> {
     };
     drop(command);
     let guarded = GuardedProcess::of(&child, has_group)?;
-    // The guard must not hold the command's outputs open: their readers wait until all writers are gone.
+    // The guard must close its copies of the command's stdout and stderr, because readers see EOF only after all
+    // writers have closed.
     let nowhere = std::fs::File::options().write(true).open("/dev/null")?;
     rustix::stdio::dup2_stdout(&nowhere)?;
     rustix::stdio::dup2_stderr(&nowhere)?;
-    // If this fails, the owner is gone, and the read below returns the end of the stream.
+    // If this fails, the parent has exited, and the read below returns EOF.
     let _ = send_message(&socket, STARTED, guarded.number.as_raw_nonzero().get());
 
     socket.set_nonblocking(true)?;
@@ -100,7 +102,7 @@ async fn serve(arguments: &[OsString]) -> io::Result<()> {
     child.wait().map(drop)
 }
 
-/// The guarded command. It is not reaped before the guard ends, so that its process ID stays its own.
+/// The guarded command. The process is not reaped until the guard exits, so its process ID cannot be reused.
 struct GuardedProcess {
     number: Pid,
     has_group: bool,
@@ -114,12 +116,12 @@ impl GuardedProcess {
 
     fn send(&self, signal: Option<Signal>) {
         let Some(signal) = signal else { return };
-        // It is no failure if the process is already gone.
+        // Ignore errors, because the process may already have exited.
         let _ =
             if self.has_group { kill_process_group(self.number, signal) } else { kill_process(self.number, signal) };
     }
 
-    /// Returns the command's exit status, if it has ended.
+    /// Returns the command's exit status if it has exited, without reaping the process.
     fn ended(&self) -> io::Result<Option<WaitIdStatus>> {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
         Ok(waitid(WaitId::Pid(self.number), options)?)
@@ -128,7 +130,7 @@ impl GuardedProcess {
 
 /// Encodes an exit status as `wait` does.
 fn raw(status: &WaitIdStatus) -> i32 {
-    /// Flag for a core dump.
+    /// The status bit that indicates a core dump.
     const DUMPED: i32 = 0x80;
     match (status.exit_status(), status.terminating_signal()) {
         (Some(code), _) => (code & 0xff) << 8,
@@ -136,14 +138,14 @@ fn raw(status: &WaitIdStatus) -> i32 {
     }
 }
 
-fn send_message(mut socket: &StdUnixStream, letter: u8, number: i32) -> io::Result<()> {
+fn send_message(mut socket: &StdUnixStream, tag: u8, number: i32) -> io::Result<()> {
     let mut message = [0; MESSAGE_BYTES];
-    message[0] = letter;
+    message[0] = tag;
     message[1..].copy_from_slice(&number.to_le_bytes());
     socket.write_all(&message)
 }
 
-/// Receives the command's input from the owner.
+/// Receives the file descriptor for the command's standard input from the parent.
 fn receive_input(socket: &StdUnixStream) -> io::Result<OwnedFd> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut ancillary = RecvAncillaryBuffer::new(&mut space);

@@ -1,8 +1,9 @@
-//! Commands of remote execution: started, read and ended as the core requests.
+//! Runs the commands for remote execution. The engine decides when to start a command, read its output and terminate
+//! it.
 //!
-//! Each command has a task, which takes the core's requests from a queue. It reads no more output than the core allows,
-//! so that a command which writes a lot blocks on its own pipe. When the task is dropped, at the latest with the
-//! agent's end, the whole process group is killed.
+//! Each command has a task that receives the engine's requests from a queue. The task reads only as much output as the
+//! engine allows. If a command writes faster than that, it blocks on its pipe. Dropping the task kills the whole
+//! process group, and all tasks are dropped when the agent stops.
 
 use std::collections::HashMap;
 use std::io;
@@ -25,17 +26,18 @@ use crate::task_tracker::TaskTracker;
 /// Size of the read buffer.
 const READ_BYTES: usize = 16 << 10;
 
-/// Prefix of a script that names its own interpreter.
+/// The prefix of a script that specifies its interpreter.
 const SHEBANG: &[u8] = b"#!";
 
-/// Commands that are not over.
+/// The running remote execution commands.
 pub(crate) struct Children {
     tasks: TaskTracker,
-    /// Request queue of each command. The core sends only a few requests before it waits for an event.
+    /// The request queue of each command. The queues stay short, because the engine sends only a few requests and then
+    /// waits for an event.
     running: HashMap<RunId, UnboundedSender<Request>>,
 }
 
-/// Request for a running command.
+/// A request from the engine to a running command.
 #[derive(Clone, Copy, Debug)]
 enum Request {
     Read(usize),
@@ -48,7 +50,7 @@ impl Children {
         Self { tasks, running: HashMap::new() }
     }
 
-    /// Carries out a request of the core.
+    /// Performs an action that the engine requested.
     pub(crate) fn carry_out(&mut self, action: Action) {
         match action {
             Action::Start { id, order, credit, env } => self.start(id, order, credit, env),
@@ -58,7 +60,7 @@ impl Children {
         }
     }
 
-    /// Removes a command that is over.
+    /// Removes a command that has finished.
     pub(crate) fn remove(&mut self, id: RunId) {
         self.running.remove(&id);
     }
@@ -79,31 +81,32 @@ impl Children {
 
     fn request(&self, id: RunId, request: Request) {
         if let Some(queue) = self.running.get(&id) {
-            // The end of a command that is over is already on its way to the core.
+            // Sending fails only if the command has finished, in which case its `Ended` event is already queued for the
+            // engine.
             let _ = queue.send(request);
         }
     }
 }
 
-/// Running command.
+/// A running command.
 struct Command {
     id: RunId,
     tasks: TaskTracker,
     group: Group,
     output: pipe::Receiver,
-    /// Bytes of output that may still be sent to the core.
+    /// The number of output bytes that may still be sent to the engine.
     credit: usize,
     /// Whether the output is discarded.
     discards: bool,
-    /// The script's file exists as long as it runs.
+    /// The script's temporary file, which is kept until the command finishes.
     _program: Option<TempPath>,
 }
 
-/// Reason why reading has stopped.
+/// The reason why reading a command's output stopped.
 enum Reading {
-    /// No process holds the output any more.
+    /// All processes have closed the output pipe.
     Ended,
-    /// The process group was killed. It does not matter which processes still hold the output.
+    /// The process group was killed. Processes outside the group may still have the pipe open, but are ignored.
     Killed,
     /// The agent has stopped.
     Unwanted,
@@ -114,7 +117,9 @@ impl Command {
         let (program, file) = match order {
             CommandSpec::Command(line) => (shell(line), None),
             CommandSpec::Program(words) => (words, None),
-            CommandSpec::Named { .. } => return Err(super::invalid("the named command has not been resolved")),
+            CommandSpec::Named { .. } => {
+                return Err(super::invalid("the command's name has not been resolved to a program to run"));
+            }
             CommandSpec::Script(bytes) => {
                 let (program, file) = script(bytes).await?;
                 (program, Some(file))
@@ -129,18 +134,18 @@ impl Command {
         Ok(Self { id, tasks: tasks.clone(), group, output, credit, discards: false, _program: file })
     }
 
-    /// Follows the command to its end.
+    /// Forwards the command's output and handles the engine's requests until the command exits.
     async fn follow(mut self, mut requests: UnboundedReceiver<Request>) -> io::Result<Ended> {
         match self.read_all(&mut requests).await? {
             Reading::Unwanted => return Err(io::Error::other("the agent has stopped")),
             Reading::Killed | Reading::Ended => {}
         }
         let Self { group, output, _program, .. } = self;
-        // A killed command may have left processes outside its group that still write. They have no reader now.
+        // Close the pipe, even if processes that escaped a killed group are still writing to it.
         drop(output);
         let mut group = group;
         let status = loop {
-            // The command may run on without its output.
+            // The command may keep running after it has closed its output.
             let signal = tokio::select! {
                 biased;
                 status = group.wait() => break status?,
@@ -155,7 +160,7 @@ impl Command {
         Ok(Ended::Exited { code: status.code() })
     }
 
-    /// Sends the output to the core until no process holds it any more.
+    /// Sends the output to the engine until the pipe is closed, the command is killed or the agent stops.
     async fn read_all(&mut self, requests: &mut UnboundedReceiver<Request>) -> io::Result<Reading> {
         let mut buffer = vec![0; READ_BYTES];
         loop {
@@ -187,21 +192,21 @@ impl Command {
     }
 }
 
-/// Returns the shell command for a line.
+/// Returns the arguments that run `line` in the system shell.
 fn shell(line: String) -> Vec<String> {
     vec![system_shell(), "-c".to_owned(), line]
 }
 
-/// Writes a script to a file. Returns the command that runs it, and the file.
+/// Writes a script to a temporary file. Returns the command line that runs the script, and the file's path.
 async fn script(bytes: Bytes) -> io::Result<(Vec<String>, TempPath)> {
-    let says_itself = bytes.starts_with(SHEBANG);
+    let has_shebang = bytes.starts_with(SHEBANG);
     let writing = tokio::task::spawn_blocking(move || write_program(&bytes));
     let file = writing.await.map_err(io::Error::other)??;
     let path = file
         .to_str()
         .ok_or_else(|| super::invalid("the path of the temporary directory is not valid UTF-8"))?
         .to_owned();
-    let program = if says_itself { vec![path] } else { vec![system_shell(), path] };
+    let program = if has_shebang { vec![path] } else { vec![system_shell(), path] };
     Ok((program, file))
 }
 

@@ -1,4 +1,4 @@
-//! Timers for the operations of the core and for the messages of raft.
+//! Times engine operations and raft message exchanges, for the agent's metrics.
 
 use std::collections::BTreeMap;
 use std::time::Instant as WallInstant;
@@ -11,51 +11,52 @@ use lictor_core::time::{Duration, Instant};
 
 use crate::timer::{Timer, Times};
 
-/// The time after which a message without a reply is no longer timed. It was probably lost.
+/// The timeout for a reply. After this time, the message is assumed to be lost and its measurement is discarded.
 const LOST_AFTER: Duration = Duration::from_secs(10);
 
-/// Counts and times of an agent's work since its start.
+/// Counters and timings for an agent's work since it started.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Activity {
     operations: BTreeMap<Operation, Times>,
-    /// Times for which calls waited for their tokens, whether those were known or fetched.
+    /// The time that calls spent waiting for their ACL tokens to be resolved. This covers both local lookups and remote
+    /// fetches.
     pub token_resolutions: Times,
-    /// Replication from this leader, by follower. Empty on other agents.
+    /// Replication statistics for each follower. Empty unless this agent is the leader.
     pub replication: BTreeMap<PeerId, Replication>,
-    /// Times from an append that this follower received until its reply.
+    /// The time from receiving an append to replying, measured on a follower.
     pub appends: Times,
-    /// Times from a heartbeat that this follower received until its reply.
+    /// The time from receiving a heartbeat to replying, measured on a follower.
     pub heartbeats: Times,
-    /// Times of the batches in which this follower applied entries.
+    /// The time that a follower spends applying log entries. There is one sample for each batch that applied entries.
     pub applying: Times,
-    /// Times until the log writes of this follower were durable.
+    /// The time that a log write takes to become durable, measured on a follower.
     pub storing: Times,
-    /// The number of times that this server became a follower, its start included.
+    /// The number of times that this server became a follower, including at startup.
     pub became_follower: u64,
 }
 
-/// Replication to one follower.
+/// Statistics about replication to one follower.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Replication {
-    /// The number of entries that were sent.
+    /// The number of log entries sent to the follower.
     pub entries: u64,
-    /// Round-trip times of appends.
+    /// The round-trip times of append messages.
     pub appends: Times,
-    /// Round-trip times of heartbeats.
+    /// The round-trip times of heartbeats.
     pub heartbeats: Times,
 }
 
 impl Activity {
-    /// Returns the times of an operation.
+    /// Returns the recorded durations of `operation`.
     #[must_use]
     pub fn of(&self, operation: Operation) -> Times {
         self.operations.get(&operation).cloned().unwrap_or_else(|| Timer::default().read())
     }
 }
 
-/// Times one exchange at a time, from a message to the next reply.
+/// Measures the time from a message to the next reply. Only one measurement runs at a time.
 #[derive(Debug, Default)]
 struct Exchange {
     start: Option<Instant>,
@@ -74,7 +75,7 @@ impl Exchange {
     }
 }
 
-/// The exchanges between a leader and a follower, as one of them sees them.
+/// Statistics for the messages between a leader and a follower, as seen from one side.
 #[derive(Debug, Default)]
 struct Link {
     entries: u64,
@@ -110,7 +111,7 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    /// Records operations that have ended by `now`.
+    /// Records operations that finished at `now`, each with its start time if known.
     pub(crate) fn observe_operations(
         &mut self,
         now: Instant,
@@ -126,7 +127,7 @@ impl Recorder {
         }
     }
 
-    /// Records a message that this agent sends. `now` is called only for messages of raft.
+    /// Records an outgoing message. The closure `now` is called only for raft messages.
     pub(crate) fn observe_sent(&mut self, now: impl FnOnce() -> Instant, envelope: &Envelope) {
         let Body::Raft(message) = &envelope.body else { return };
         match message.kind {
@@ -137,7 +138,7 @@ impl Recorder {
         }
     }
 
-    /// Records a message that this agent receives.
+    /// Records an incoming message.
     pub(crate) fn observe_received(&mut self, now: Instant, envelope: &Envelope) {
         let Body::Raft(message) = &envelope.body else { return };
         let link =
@@ -145,7 +146,7 @@ impl Recorder {
         link.into_iter().for_each(|link| link.observe(now, &message.kind));
     }
 
-    /// Forgets the servers that are not followers of this one any more.
+    /// Discards the statistics of servers that are no longer this server's followers.
     pub(super) fn retain_followers(&mut self, is_follower: impl Fn(&PeerId) -> bool) {
         self.followers.retain(|id, _| is_follower(id));
     }
@@ -174,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exchange_is_timed_from_its_first_message_unless_that_was_lost() {
+    fn exchange_is_timed_from_the_first_message_unless_it_was_lost() {
         let (mut exchange, at) = (Exchange::default(), |seconds| Instant::ZERO + Duration::from_secs(seconds));
         exchange.end(at(0));
         exchange.begin(at(1));

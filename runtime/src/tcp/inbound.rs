@@ -1,59 +1,61 @@
-//! Inbound connections. The first byte tells whether they begin with TLS, with a proof of the gossip key, with a request
-//! for a certificate, or with a plain frame. A sender counts as unknown until its first valid frame.
+//! Accepts and reads inbound peer connections. The first byte of a connection shows what follows: a TLS handshake, a
+//! gossip key proof, a certificate request or a plaintext frame. A peer is treated as unknown until it has sent a valid
+//! frame.
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Sender;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::{Buf, BytesMut};
 use lictor_core::admission::{AddressLimit, Addresses};
 use lictor_core::gossip::Received;
 use lictor_core::io::Input;
 use lictor_core::log_text::RATE_LIMITED;
-use lictor_core::wire::{self, Frame, HEADER_BYTES, Malformed};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
+use lictor_core::protocol::Protocol;
+use lictor_core::rpc::{Body, Envelope};
+use lictor_core::wire::{Frame, Malformed};
+use socket2::SockRef;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 
+use super::LINGER;
 use super::protection::{Protection, Sender as Peer};
+use super::queue::Queue;
+use super::reader::{FrameReader, Memory, ReadError, TIMEOUT};
+use super::return_paths::{Claim, Claimant, send_replies};
+use super::roles::{is_from_servers, is_request};
+use super::server_port::ServerPort;
+use super::window::WatchedStream;
 use crate::auto_encrypt::ENTRANCE;
+use crate::descriptors::Share;
 use crate::event::Event;
 use crate::gossip::Pool;
 use crate::refusals::Refusals;
 use crate::tls::{self, PeerIdentity};
 
-/// Limit on the bytes of messages that the agent has not processed, over all connections. At the limit, connections are
-/// not read, and their senders wait.
-const UNREAD_BYTES: usize = 2 * wire::MAX_BODY_BYTES;
+/// The length of the accept queue. It must be long because all client agents connect at the same time after a leader
+/// change.
+const BACKLOG: i32 = 4096;
 
-/// Limit on the bytes of frames that have not arrived whole, over all connections. At the limit, a sender waits, and is
-/// closed if the rest of its frame is not there in time.
-const UNFINISHED_BYTES: usize = 2 * wire::MAX_BODY_BYTES;
+/// The trial period of a connection in a reserved slot. Within this time, the connection must show that it comes from a
+/// server.
+const TRIAL: Duration = Duration::from_secs(3);
 
-/// Size up to which an unfinished frame does not count.
-const SMALL_BYTES: usize = 4 * READ_BYTES;
-
-/// Unit of [`UNREAD_BYTES`], because a semaphore counts in 32 bits.
-const SHARE_BYTES: usize = 1024;
-
-/// Longest wait for the first frame of a connection, and for the rest of any frame.
-const TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Size of the read buffer.
-const READ_BYTES: usize = 64 << 10;
-
-/// The task that accepts connections, and the tasks that read from them.
+/// A handle to a running listener, which owns the accept task and the tasks that read from connections.
 pub(crate) struct Listening {
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
 
 impl Listening {
-    /// Starts to accept connections from a bound listener, up to these limits. Must be called within a tokio runtime.
+    /// Starts accepting connections on the bound `listener`, subject to `limits`. Must be called within a tokio
+    /// runtime.
     pub(crate) fn start(
         listener: std::net::TcpListener,
         events: Sender<Event>,
@@ -62,11 +64,11 @@ impl Listening {
         pool: Pool,
     ) -> io::Result<Self> {
         listener.set_nonblocking(true)?;
+        SockRef::from(&listener).listen(BACKLOG)?;
         let listener = TcpListener::from_std(listener)?;
         let (stop, stopped) = oneshot::channel();
-        let semaphore = |bytes| Arc::new(Semaphore::new(bytes / SHARE_BYTES));
-        let (unread, unfinished) = (semaphore(UNREAD_BYTES), semaphore(UNFINISHED_BYTES));
-        let receiver = Receiver { events, unread, unfinished, protection, pool };
+        let server_port = limits.server_port.clone();
+        let receiver = Arc::new(Receiver { events, memory: Memory::default(), protection, pool, server_port });
         Ok(Self { stop, task: tokio::spawn(accept(listener, receiver, limits, stopped)) })
     }
 
@@ -77,49 +79,78 @@ impl Listening {
     }
 }
 
-/// Most connections at the same time: in all, and from one address.
-#[derive(Clone, Debug)]
+/// The limits on concurrent connections, in total and per IP address.
 pub(crate) struct Limits {
     pub(crate) all: usize,
     pub(crate) per_address: AddressLimit,
+    /// The listener's share of the file descriptors. The total limit `all` is derived from this share.
+    pub(crate) share: Share,
+    /// The slots of the server port, or `None` for a gossip port.
+    pub(crate) server_port: Option<ServerPort>,
 }
 
-/// Accepts connections until the listener is stopped. Those beyond the limits are closed.
-async fn accept(listener: TcpListener, receiver: Receiver, limits: Limits, mut stopped: oneshot::Receiver<()>) {
+#[cfg(test)]
+impl Limits {
+    /// Returns the limits of a gossip port.
+    pub(super) fn new(all: usize, per_address: Option<usize>) -> Self {
+        Self { all, per_address: AddressLimit::new(per_address), share: Share::Lan, server_port: None }
+    }
+}
+
+/// Accepts connections until the listener is stopped. Connections that exceed a limit are closed immediately.
+async fn accept(listener: TcpListener, receiver: Arc<Receiver>, limits: Limits, mut stopped: oneshot::Receiver<()>) {
     let mut connections = JoinSet::new();
     let addresses = Addresses::new(limits.all, None);
     let mut refusals = Refusals::of(&listener);
+    let full = format!("the limit of {} open connections has been reached; {}", limits.all, limits.share.remedy());
     loop {
         let accepted = tokio::select! {
             biased;
             _ = &mut stopped => break,
-            Some(_) = connections.join_next() => continue,
+            Some(ended) = connections.join_next() => {
+                if let Ok(Some(refused)) = ended {
+                    refusals.note(refused, format_args!("{full}"));
+                }
+                continue;
+            }
             accepted = listener.accept() => accepted,
             never = refusals.report() => match never {},
         };
         match accepted {
             Ok((stream, from)) => {
                 let from = SocketAddr::new(from.ip().to_canonical(), from.port());
-                if connections.len() >= limits.all {
-                    refusals.note(from, format_args!("the limit of {} open connections has been reached", limits.all));
+                let slot = limits.server_port.as_ref().map(|port| port.admit(from.ip()));
+                if slot.as_ref().map_or(connections.len() >= limits.all, Option::is_none) {
+                    refusals.note(from, format_args!("{full}"));
                     continue;
                 }
                 let addresses = addresses.within(&limits.per_address);
                 let Some(place) = addresses.enter(from.ip()) else {
                     refusals.note(
                         from,
-                        format_args!("the limit of {} connections per IP address has been reached", addresses.limit()),
+                        format_args!(
+                            "the limit of {} connections per IP address has been reached; raise \
+                             limits.rpc_max_conns_per_client if that many agents share the address",
+                            addresses.limit()
+                        ),
                     );
                     continue;
                 };
                 super::prepare(&stream);
-                let connection = Connection { from, receiver: receiver.clone() };
+                let slot = slot.flatten();
+                let is_on_trial = AtomicBool::new(slot.as_ref().is_some_and(|slot| slot.is_reserved));
+                let connection = Connection { from, receiver: receiver.clone(), is_on_trial };
                 connections.spawn(async move {
-                    connection.receive(stream).await;
-                    drop(place);
+                    tokio::select! {
+                        biased;
+                        () = connection.receive(stream) => {}
+                        () = connection.failed_trial() => {}
+                    }
+                    drop((place, slot));
+                    connection.is_on_trial().then_some(from)
                 });
             }
-            // Most likely there are no file descriptors left. An immediate retry would only waste CPU time.
+            // The process has probably run out of file descriptors. Pause to avoid a busy loop.
             Err(error) => {
                 tracing::warn!("cannot accept a connection from a peer: {error}");
                 sleep(Duration::from_millis(100)).await;
@@ -129,38 +160,65 @@ async fn accept(listener: TcpListener, receiver: Receiver, limits: Limits, mut s
     connections.shutdown().await;
 }
 
-/// What all connections of a listener share.
-#[derive(Clone)]
+/// The state shared by all connections of a listener.
 struct Receiver {
     events: Sender<Event>,
-    unread: Arc<Semaphore>,
-    unfinished: Arc<Semaphore>,
+    memory: Memory,
     protection: Protection,
-    /// The gossip pool whose packets arrive here.
+    /// The gossip pool that this listener serves.
     pool: Pool,
+    server_port: Option<ServerPort>,
 }
 
 struct Connection {
     from: SocketAddr,
-    receiver: Receiver,
+    receiver: Arc<Receiver>,
+    /// Whether the connection is on trial. Such a connection holds a reserved slot, but has not yet shown that it comes
+    /// from a server.
+    is_on_trial: AtomicBool,
+}
+
+/// The reason why the agent stops reading from a connection.
+enum End {
+    Read(ReadError),
+    /// The sender is not authenticated strongly enough for the message that it sent.
+    Refused(String),
+    /// The port is full, or the agent has stopped.
+    Unwanted,
 }
 
 impl Connection {
+    fn is_on_trial(&self) -> bool {
+        self.is_on_trial.load(Ordering::Relaxed)
+    }
+
+    /// Waits for `TRIAL`, and completes if the connection has not shown by then that it comes from a server. Never
+    /// completes for a connection that is not on trial.
+    async fn failed_trial(&self) {
+        if self.is_on_trial() {
+            sleep(TRIAL).await;
+        }
+        if !self.is_on_trial() {
+            std::future::pending::<()>().await;
+        }
+    }
+
     /// Receives messages until the peer closes the connection, is refused, sends an invalid frame, or times out.
-    async fn receive(self, mut stream: TcpStream) {
+    async fn receive(&self, stream: TcpStream) {
         let mut first = [0];
+        // The futures are boxed, so that a connection only uses the memory that its type of connection needs.
         match timeout(TIMEOUT, stream.peek(&mut first)).await {
-            Ok(Ok(1)) if first[0] == tls::HELLO => self.receive_encrypted(stream).await,
-            Ok(Ok(1)) if first[0] == tls::KEYED => self.receive_keyed(stream).await,
-            Ok(Ok(1)) if first[0] == ENTRANCE => self.receive_certificate_request(stream).await,
-            Ok(Ok(1)) => self.read(&mut stream, Peer::new(PeerIdentity::Unknown)).await,
+            Ok(Ok(1)) if first[0] == tls::HELLO => Box::pin(self.receive_encrypted(stream)).await,
+            Ok(Ok(1)) if first[0] == tls::KEYED => Box::pin(self.receive_keyed(stream)).await,
+            Ok(Ok(1)) if first[0] == ENTRANCE => Box::pin(self.receive_certificate_request(stream)).await,
+            Ok(Ok(1)) => Box::pin(self.read(&mut WatchedStream::new(stream), Peer::new(PeerIdentity::Unknown))).await,
             Ok(Ok(_)) => {}
             Ok(Err(error)) => tracing::debug!("lost a connection from {}: {error}", self.from),
             Err(_) => tracing::debug!("closed a connection from {}: no data received for {TIMEOUT:?}", self.from),
         }
     }
 
-    async fn receive_encrypted(self, stream: TcpStream) {
+    async fn receive_encrypted(&self, stream: TcpStream) {
         let from = self.from;
         let Some((tls, acceptor)) = self.receiver.protection.tls.as_ref().and_then(|tls| Some((tls, tls.acceptor()?)))
         else {
@@ -170,7 +228,7 @@ impl Connection {
             );
             return;
         };
-        match tls::accept(acceptor, stream).await {
+        match Box::pin(tls::accept(acceptor, WatchedStream::new(stream))).await {
             Ok(mut stream) => {
                 let sender = tls.identity(stream.get_ref().1.peer_certificates());
                 tracing::debug!("{sender} connected from {from} over TLS");
@@ -180,19 +238,20 @@ impl Connection {
         }
     }
 
-    async fn receive_certificate_request(self, stream: TcpStream) {
+    async fn receive_certificate_request(&self, stream: TcpStream) {
         let from = self.from;
-        match self.receiver.protection.issuer.filter(|_| self.receiver.pool == Pool::Lan) {
+        match self.receiver.protection.issuer.clone().filter(|_| self.receiver.pool == Pool::Lan) {
             Some(issuer) => issuer.serve(stream, from).await,
             None => tracing::warn!(
                 target: RATE_LIMITED,
-                "refused a connection from {from}: the peer requests a certificate, but auto_encrypt.allow_tls is not set"
+                "refused a connection from {from}: the peer wants this agent to issue it a certificate, but \
+                 auto_encrypt.allow_tls is not set"
             ),
         }
     }
 
-    async fn receive_keyed(self, stream: TcpStream) {
-        match self.receiver.protection.keys.accept(stream).await {
+    async fn receive_keyed(&self, stream: TcpStream) {
+        match Box::pin(self.receiver.protection.keys.accept(WatchedStream::new(stream))).await {
             Ok((mut stream, key)) => {
                 tracing::debug!("a peer connected from {} and authenticated with a gossip key", self.from);
                 self.read(&mut stream, Peer { identity: PeerIdentity::Member, key: Some(key) }).await;
@@ -201,124 +260,96 @@ impl Connection {
         }
     }
 
-    /// Reads frames to the end of the connection. The agent counts invalid ones.
+    /// Reads frames until the connection ends. Also sends replies on the connection if it is a return path. Invalid
+    /// frames are reported to the agent, which counts them.
     async fn read<S>(&self, stream: &mut S, sender: Peer)
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        if let Err(reason) = self.read_frames(stream, &sender).await {
-            let from = Some(self.from);
-            let _ = self.receiver.events.send(Event::Input(Input::InvalidFrame { from, reason }));
-        }
-    }
-
-    async fn read_frames<S>(&self, stream: &mut S, sender: &Peer) -> Result<(), Malformed>
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
-        let mut buffer = BytesMut::with_capacity(READ_BYTES);
-        let mut is_unknown = true;
-        let mut deadline = Some(Instant::now() + TIMEOUT);
-        let mut held = None;
-        loop {
-            while let Some((frame, length)) = next_frame(&mut buffer)? {
-                is_unknown = false;
-                let share = self.share(length).await;
-                let input = match frame {
-                    // On this port, datacenters exchange nothing but gossip.
-                    Frame::Envelope(_) if self.receiver.pool == Pool::Wan => return Err(Malformed::Misdirected),
-                    Frame::Envelope(envelope) => {
-                        if let Some(why) = self.receiver.protection.refusal(sender, &envelope) {
-                            tracing::warn!(target: RATE_LIMITED, "refused a message from {}: {why}", self.from);
-                            tls::refuse(stream).await;
-                            return Ok(());
-                        }
-                        Input::Message(envelope)
-                    }
-                    // TLS does not cover gossip.
-                    Frame::Gossip(bytes) => self.receiver.pool.input(Received::Stream { from: self.from, bytes }),
-                };
-                if self.receiver.events.send(Event::Message(input, share)).is_err() {
-                    return Ok(());
-                }
-            }
-            if !is_unknown {
-                deadline = (!buffer.is_empty()).then(|| Instant::now() + TIMEOUT);
-            }
-            if !self.hold(&mut held, buffer.len(), deadline).await {
-                tracing::debug!(
-                    "closed a connection from {}: the memory limit for partially received messages has been reached",
-                    self.from
-                );
-                return Ok(());
-            }
-            buffer.reserve(READ_BYTES);
-            let read = stream.read_buf(&mut buffer);
-            let count = match deadline {
-                Some(deadline) => match timeout_at(deadline, read).await {
-                    Ok(count) => count,
-                    Err(_) => {
-                        tracing::debug!(
-                            "closed a connection from {}: no complete, valid message received for {TIMEOUT:?}",
-                            self.from
-                        );
-                        return Ok(());
-                    }
-                },
-                None => read.await,
+        let replies = Arc::new(Queue::default());
+        let end = {
+            let (mut reading, mut writing) = tokio::io::split(&mut *stream);
+            let mut sending = pin!(send_replies(&mut writing, &replies));
+            let end = tokio::select! {
+                end = self.read_frames(&mut reading, &sender, &replies) => end,
+                Err(error) = &mut sending => End::Read(error.into()),
             };
-            match count {
-                Ok(0) => return Ok(()),
-                Ok(_) => {}
-                Err(error) => {
-                    tracing::debug!("lost a connection from {}: {error}", self.from);
-                    return Ok(());
-                }
+            replies.close();
+            if matches!(end, End::Read(ReadError::Closed)) {
+                // A peer that replaces its connection still reads the old one.
+                let _ = timeout(LINGER, sending).await;
+            }
+            end
+        };
+        let from = self.from;
+        match end {
+            End::Read(ReadError::Closed) | End::Unwanted => {}
+            End::Read(ReadError::Lost(error)) => tracing::debug!("lost a connection from {from}: {error}"),
+            End::Read(ReadError::Malformed(reason)) => {
+                let _ = self.receiver.events.send(Event::Input(Input::InvalidFrame { from: Some(from), reason }));
+            }
+            End::Read(why) => tracing::debug!("closed a connection from {from}: {why}"),
+            End::Refused(why) => {
+                tracing::warn!(target: RATE_LIMITED, "refused a message from {from}: {why}");
+                Box::pin(tls::refuse(stream)).await;
             }
         }
     }
 
-    /// Holds as much of the memory for unfinished frames as one takes. Returns false if there is none in time.
-    async fn hold(&self, held: &mut Option<OwnedSemaphorePermit>, length: usize, deadline: Option<Instant>) -> bool {
-        if length <= SMALL_BYTES {
-            *held = None;
-            return true;
+    async fn read_frames(&self, stream: &mut (impl AsyncRead + Unpin), sender: &Peer, replies: &Arc<Queue>) -> End {
+        let mut reader = FrameReader::new(&self.receiver.memory, Some(Instant::now() + TIMEOUT));
+        let (mut claim, origin) = (None, Arc::new(OnceLock::new()));
+        loop {
+            let (frame, share) = match reader.next(stream).await {
+                Ok(next) => next,
+                Err(error) => return End::Read(error),
+            };
+            let input = match frame {
+                // The WAN port carries only gossip.
+                Frame::Envelope(_) if self.receiver.pool == Pool::Wan => {
+                    return End::Read(Malformed::Misdirected.into());
+                }
+                Frame::Envelope(envelope) => {
+                    if let Some(why) = self.receiver.protection.refusal(sender, &envelope) {
+                        return End::Refused(why);
+                    }
+                    if let Some(port) = &self.receiver.server_port {
+                        if self.is_on_trial() && (is_from_servers(&envelope.body) || port.is_server(envelope.from)) {
+                            self.is_on_trial.store(false, Ordering::Relaxed);
+                        }
+                        if let Body::Forward(forward) = &envelope.body {
+                            origin.get_or_init(|| forward.origin);
+                        }
+                        let is_claimed = claim.as_ref().is_some_and(|claim: &Claim| claim.address == envelope.address);
+                        if !is_claimed && is_request(&envelope.body) && !self.is_on_trial() {
+                            let takes_replies = self.takes_replies(port, &envelope);
+                            let claimant = Claimant {
+                                queue: replies.clone(),
+                                sender: sender.clone(),
+                                takes_replies,
+                                origin: origin.clone(),
+                            };
+                            claim = Some(port.return_paths.claim(envelope.address, claimant));
+                        }
+                    }
+                    Input::Message(envelope)
+                }
+                // Gossip has its own encryption, so the TLS requirements do not apply to it.
+                Frame::Gossip(bytes) => self.receiver.pool.input(Received::Stream { from: self.from, bytes }),
+            };
+            if self.is_on_trial() || self.receiver.events.send(Event::Message(input, share)).is_err() {
+                return End::Unwanted;
+            }
         }
-        let missing =
-            length.div_ceil(SHARE_BYTES).saturating_sub(held.as_ref().map_or(0, OwnedSemaphorePermit::num_permits));
-        let more = u32::try_from(missing).expect("the frame size limit keeps the number of permits within u32");
-        let deadline = deadline.unwrap_or_else(|| Instant::now() + TIMEOUT);
-        match timeout_at(deadline, self.receiver.unfinished.clone().acquire_many_owned(more)).await {
-            Ok(Ok(permit)) => match held {
-                Some(held) => held.merge(permit),
-                none => *none = Some(permit),
-            },
-            _ => return false,
-        }
-        true
     }
 
-    /// Waits for a share of the memory for unread messages.
-    async fn share(&self, length: usize) -> OwnedSemaphorePermit {
-        let shares = u32::try_from(length.div_ceil(SHARE_BYTES))
-            .expect("the frame size limit keeps the number of permits within u32");
-        self.receiver.unread.clone().acquire_many_owned(shares).await.expect("the semaphore is never closed")
+    /// Returns whether this connection may serve as a return path, which carries the replies to a request. Servers do
+    /// not need return paths, because they are already connected to each other.
+    fn takes_replies(&self, port: &ServerPort, request: &Envelope) -> bool {
+        request.knows >= Protocol::V10
+            && request.address.ip().to_canonical() == self.from.ip()
+            && !port.is_server(request.from)
     }
-}
-
-/// Takes the next complete frame out of the buffer. The header is checked as soon as it has arrived, so that an invalid
-/// one neither reserves memory nor delays the close.
-fn next_frame(buffer: &mut BytesMut) -> Result<Option<(Frame, usize)>, Malformed> {
-    let Some(header) = buffer.first_chunk::<HEADER_BYTES>() else {
-        return Ok(None);
-    };
-    let length = HEADER_BYTES + wire::body_length(header)?;
-    if buffer.len() < length {
-        return Ok(None);
-    }
-    let frame = wire::decode_body(header, &buffer[HEADER_BYTES..length])?;
-    buffer.advance(length);
-    Ok(Some((frame, length)))
 }
 
 #[cfg(test)]
@@ -326,9 +357,8 @@ mod tests {
     use std::sync::mpsc::{Receiver, channel};
 
     use lictor_core::id::{CallId, PeerId};
-    use lictor_core::protocol::Protocol;
-    use lictor_core::rpc::{Body, Envelope};
-    use tokio::io::AsyncWriteExt;
+    use lictor_core::wire;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpSocket;
 
     use super::*;
@@ -339,7 +369,7 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let (events, inbox) = channel();
-        let limits = Limits { all: 2 * CONNECTIONS, per_address: AddressLimit::new(Some(CONNECTIONS)) };
+        let limits = Limits::new(2 * CONNECTIONS, Some(CONNECTIONS));
         (Listening::start(listener, events, limits, Protection::unkeyed(None), Pool::Lan).unwrap(), address, inbox)
     }
 
@@ -374,7 +404,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn frames_arrive_whole_from_any_pieces() {
+    async fn frames_are_reassembled_from_small_chunks() {
         let (listening, address, inbox) = listen();
         let mut stream = TcpStream::connect(address).await.unwrap();
         let bytes: Vec<u8> = (0..50).flat_map(frame).collect();
@@ -388,7 +418,7 @@ mod tests {
         listening.stop().await;
     }
 
-    // The clock of these tests jumps ahead whenever nothing else can happen.
+    // These tests pause tokio's clock, which then advances automatically whenever all tasks are idle.
 
     #[tokio::test(start_paused = true)]
     async fn silent_connection_is_closed() {
@@ -447,7 +477,7 @@ mod tests {
         let deadline = Instant::now() + Duration::from_secs(30);
         while !seen.contains(&1_000) {
             assert!(Instant::now() < deadline, "no new connection is accepted");
-            // Refused as long as the closed connection is still counted.
+            // New connections are refused until the listener has released the closed connection's slot.
             let mut late = TcpStream::connect(address).await.unwrap();
             let _ = late.write_all(&frame(1_000)).await;
             let _ = late.shutdown().await;

@@ -1,5 +1,5 @@
-//! Gossip over streams, for messages that are too large for a datagram or must not get lost. Each message has a
-//! connection of its own. As in Consul, TLS does not cover gossip, which has an encryption of its own.
+//! Sends gossip over TCP, for messages that are too large for a datagram or need reliable delivery. Each message uses a
+//! new connection. As in Consul, TLS is not used, because gossip has its own encryption.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,30 +18,31 @@ use crate::error::describe;
 use crate::gossip::Pool;
 use crate::task_tracker::TaskTracker;
 
-/// Timeout for the connection to be established.
+/// The timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timeout for the delivery over an established connection.
+/// The timeout for sending a message once the connection is established.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Sender of gossip over streams.
+/// Sends gossip messages over TCP.
 #[derive(Debug)]
 pub(crate) struct Streams {
     tasks: TaskTracker,
     pool: Pool,
-    /// Most connections at the same time. A member needs few: for one join, and one exchange of full states.
+    /// The maximum number of concurrent connections. A member normally needs only a few: one to join and one for a full
+    /// state exchange.
     limit: usize,
     free: Arc<Semaphore>,
 }
 
 impl Streams {
     pub(crate) fn new(tasks: TaskTracker, pool: Pool) -> Self {
-        // Each pool has half of the share.
+        // The LAN and WAN pools each get half of the file descriptors reserved for gossip.
         let limit = Share::Gossip.size().div_ceil(2);
         Self { tasks, pool, limit, free: Arc::new(Semaphore::new(limit)) }
     }
 
-    /// Sends gossip. If it cannot be delivered, the agent receives [`Received::Unreachable`]. Never blocks.
+    /// Sends a gossip message in the background. If delivery fails, the agent receives [`Received::Unreachable`].
     pub(crate) fn send(&self, to: SocketAddr, bytes: &[u8]) {
         let (tasks, pool) = (self.tasks.clone(), self.pool);
         let slot = match self.slot(bytes) {
@@ -58,7 +59,8 @@ impl Streams {
         });
     }
 
-    /// Returns a permit for one more connection. An error says why there is none.
+    /// Acquires a permit for a new connection. Fails if the message is too large or the connection limit has been
+    /// reached.
     fn slot(&self, bytes: &[u8]) -> Result<OwnedSemaphorePermit, String> {
         if bytes.len() > wire::MAX_BODY_BYTES {
             return Err(format!("the message of {} bytes exceeds the maximum message size", bytes.len()));
@@ -79,7 +81,8 @@ async fn deliver(to: SocketAddr, frame: &[u8]) -> Result<(), String> {
     delivered.map_err(|error| format!("connected, but failed to send the message: {}", describe(&error)))
 }
 
-/// Writes a frame. There is no reply: the other side closes the connection once it has read the frame.
+/// Writes a frame and waits for the peer to close the connection. The peer sends no reply, and closes the connection
+/// once it has read the frame.
 async fn write_frame(mut stream: TcpStream, frame: &[u8]) -> io::Result<()> {
     stream.write_all(frame).await?;
     stream.shutdown().await?;
@@ -118,14 +121,8 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let to = listener.local_addr().unwrap();
         let (events, theirs) = channel();
-        let listening = Listening::start(
-            listener,
-            events,
-            Limits { all: 100, per_address: Default::default() },
-            Protection::unkeyed(None),
-            Pool::Lan,
-        )
-        .unwrap();
+        let listening =
+            Listening::start(listener, events, Limits::new(100, None), Protection::unkeyed(None), Pool::Lan).unwrap();
         let (streams, mine, end) = streams();
         for length in [0, 5, 3 << 20] {
             streams.send(to, &vec![9; length]);
@@ -143,13 +140,13 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn undelivered_gossip_is_reported() {
         let (streams, inbox, _end) = streams();
-        // Nobody listens.
+        // Nothing listens on the port.
         let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let to = free.local_addr().unwrap();
         drop(free);
         streams.send(to, b"hello");
         assert_eq!(unreachable(&inbox), (to, "connect: connection refused".to_owned()));
-        // Somebody does, and hangs up without reading.
+        // The peer accepts the connection and closes it without reading.
         let rude = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let to = rude.local_addr().unwrap();
         streams.send(to, &vec![0; 8 << 20]);
@@ -158,7 +155,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn deliveries_are_limited() {
+    async fn concurrent_deliveries_are_limited() {
         let (streams, inbox, end) = streams();
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let to = silent.local_addr().unwrap();

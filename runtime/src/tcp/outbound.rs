@@ -1,67 +1,91 @@
-//! Outbound connections: for each destination a bounded queue and a task that maintains one connection. Because servers
-//! join, leave and move, idle connections are closed and their queues removed.
+//! Manages outbound peer connections. Each destination has a *lane*: a bounded queue and a task that maintains one
+//! connection. Idle lanes are closed and removed, because servers join, leave and change addresses.
 
-use std::collections::{HashMap, VecDeque};
-use std::io::{self, IoSlice};
+use std::collections::HashMap;
+use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
 use std::sync::mpsc::Sender;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf as _, Bytes};
 use lictor_core::gossip::{Encryption, Key};
 use lictor_core::io::Input;
+use lictor_core::log_text::RATE_LIMITED;
 use lictor_core::raft::MessageKind;
-use lictor_core::rpc::{Body, Envelope, ExecMessage, SentCall};
-use lictor_core::wire;
+use lictor_core::rpc::{Body, Envelope, ExecMessage};
+use lictor_core::wire::{self, Frame, Malformed};
 use socket2::SockRef;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::sync::Notify;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 
-use super::protection::Protection;
-use super::roles::is_for_servers;
+use super::LINGER;
+use super::protection::{Protection, Sender as Peer};
+use super::queue::{Closed, IDLE, Queue};
+use super::reader::{FrameReader, Memory, ReadError};
+use super::roles::{is_for_servers, is_reply};
+use super::server_port::ServerPort;
 use super::window::WatchedStream;
+use crate::descriptors::Share;
 use crate::event::Event;
-use crate::tls::{ALERT, PeerTls, Proof, explain};
+use crate::tls::{ALERT, PeerIdentity, PeerTls, Proof, explain};
 
-/// Most queued bytes for one peer, for messages and for snapshot pieces each. Beyond it, new messages are dropped: raft
-/// sends again, and forwarded calls have their own deadline.
-const QUEUE_BYTES: usize = wire::MAX_BODY_BYTES;
-
-/// Most bytes that the system may hold unsent. A later message cannot overtake them.
+/// The maximum number of unsent bytes in the kernel's send buffer. It is kept small because an urgent message cannot
+/// overtake those bytes.
 const UNSENT_BYTES: u32 = 128 << 10;
 
-/// Idle time after which an address is removed.
-const IDLE: Duration = Duration::from_secs(120);
+/// The maximum number of peers that have a second connection for long replies.
+const LONG_LANES: usize = 16;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout for a TLS handshake, which takes several messages.
+/// The timeout for a TLS handshake, which needs several round trips.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 const BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-/// Outbound connections to peers. Dropping it closes them.
+/// The minimum interval between two scans for closed lanes (per-peer queues). A scan visits every lane and runs on the
+/// agent's thread.
+const PRUNE_EVERY: Duration = Duration::from_secs(1);
+
+/// The outbound connections to peers. Dropping this value closes all of them.
 pub(crate) struct Peers {
     runtime: tokio::runtime::Handle,
     lanes: HashMap<Destination, Lane>,
-    /// Most lanes. A limit is needed because replies go to the address that a message names.
+    /// The maximum number of lanes, each of which serves one destination. A limit is needed because replies go to
+    /// whatever address an incoming message specifies.
     limit: usize,
+    /// The destinations in `lanes` that carry only long replies.
+    long_lanes: Vec<Destination>,
+    /// The permits that enforce the limit on lanes. Each lane within the limit holds one permit.
+    slots: Arc<Semaphore>,
+    /// The state shared with the server port. Replies are sent on the port's inbound connections (return paths) where
+    /// possible. Lanes that exceed the limit borrow the port's connection slots.
+    server_port: Option<ServerPort>,
+    /// The time of the last scan for closed lanes.
+    pruned: Instant,
     protection: Protection,
-    /// Queues with frames of which their tasks were not told yet.
+    /// The memory budget for the replies that arrive on outbound connections.
+    memory: Memory,
+    /// The queues that have received new frames since the last flush. Their tasks have not been woken yet.
     unflushed: Vec<Arc<Queue>>,
-    /// The agent's queue, for reports of ended connections.
+    /// The agent's event queue. It receives replies, and reports of connections that have ended.
     events: Option<Sender<Event>>,
 }
 
-/// Destination of messages.
+/// The key that identifies a lane, which is the queue and connection for one peer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Destination {
     address: SocketAddr,
-    /// What the peer must prove to be. Messages for servers and for any agent then take different connections.
+    /// The identity that the peer must prove. Messages that need different proofs use separate connections, even to the
+    /// same address.
     proof: Proof,
+    /// Whether the connection carries only large replies. These use a separate connection so that they do not delay
+    /// raft messages or the replies to writes.
+    is_for_long: bool,
 }
 
 struct Lane {
@@ -70,93 +94,169 @@ struct Lane {
 }
 
 impl Peers {
-    /// Returns an empty set. Its tasks run on `runtime`, for at most `limit` destinations at the same time.
+    /// Creates an empty connection pool for at most `limit` destinations. Its tasks run on `runtime`.
     pub(crate) fn new(runtime: tokio::runtime::Handle, limit: usize, protection: Protection) -> Self {
-        Self { runtime, lanes: HashMap::new(), limit, protection, unflushed: Vec::new(), events: None }
+        Self {
+            runtime,
+            lanes: HashMap::new(),
+            limit,
+            long_lanes: Vec::new(),
+            slots: Arc::new(Semaphore::new(limit)),
+            server_port: None,
+            pruned: Instant::now(),
+            protection,
+            memory: Memory::default(),
+            unflushed: Vec::new(),
+            events: None,
+        }
     }
 
-    /// Has ended and failed connections reported to the agent.
+    /// Links the pool to the server port. Replies can then use the port's inbound connections (return paths).
+    /// Destinations that exceed the pool's limit can borrow the port's connection slots.
+    pub(crate) fn sharing(mut self, server_port: ServerPort) -> Self {
+        self.server_port = Some(server_port);
+        self
+    }
+
+    /// Reports failed and closed connections to the agent through `events`.
     pub(crate) fn reporting_to(mut self, events: Sender<Event>) -> Self {
         self.events = Some(events);
         self
     }
 
-    /// Authenticates connections by these keys from now on. Open connections are replaced when they are used next.
+    /// Replaces the gossip keys that authenticate connections. A connection that uses an outdated key is reopened
+    /// before its next write.
     pub(crate) fn authenticate(&self, encryption: Encryption) {
         self.protection.keys.replace(encryption);
     }
 
-    /// Wakes the tasks that have something new to send. Woken for each message, they would make a system call for each.
+    /// Wakes the tasks that have new frames to send. Waking them once per batch avoids a system call per message.
     pub(crate) fn flush(&mut self) {
         self.unflushed.drain(..).for_each(|queue| queue.arrived.notify_one());
     }
 
-    /// Sends a message by the next [`flush`](Self::flush), or drops it if the queue is full. Never blocks.
+    /// Queues a message to be sent at the next [`flush`](Self::flush), or drops it if the queue is full. Never blocks.
     pub(crate) fn send(&mut self, address: SocketAddr, envelope: Envelope) {
         self.send_with_proof(address, Proof::Server, envelope);
     }
 
-    /// Sends a message to a server of another datacenter, as [`send`](Self::send) does.
-    pub(crate) fn send_abroad(&mut self, address: SocketAddr, datacenter: &str, envelope: Envelope) {
+    /// Like [`send`](Self::send), but for a server in a remote datacenter.
+    pub(crate) fn send_remote(&mut self, address: SocketAddr, datacenter: &str, envelope: Envelope) {
         self.send_with_proof(address, Proof::ServerOf(datacenter.to_owned()), envelope);
     }
 
-    /// Sends a message to a peer that must give this proof if the message is for servers alone.
+    /// Queues a message. If the message is only for servers, the peer must prove the identity `of_servers`. This proof
+    /// is required only if server certificates are verified.
     fn send_with_proof(&mut self, address: SocketAddr, of_servers: Proof, envelope: Envelope) {
         let must_be_server =
             self.protection.tls.as_ref().is_some_and(PeerTls::verifies_servers) && is_for_servers(&envelope.body);
-        let to = Destination { address, proof: if must_be_server { of_servers } else { Proof::Agent } };
+        let to =
+            Destination { address, proof: if must_be_server { of_servers } else { Proof::Agent }, is_for_long: false };
         if envelope.body.is_long() {
+            let to = self.destination_for_long(to);
             return self.send_long(to, envelope);
         }
         let (bulk, call) = (is_bulk(&envelope.body), envelope.body.unrepeatable_call());
         let Some(mut frame) = encode(address, &envelope) else { return };
-        if let Some(lane) = self.lanes.get(&to) {
-            match lane.queue.push_with_call(frame, bulk, call) {
-                Ok(is_first) => return self.unflushed.extend(is_first.then(|| lane.queue.clone())),
+        if let Some(queue) = self.open_queue(&to, &envelope) {
+            match queue.push_with_call(frame, bulk, call) {
+                Ok(is_first) => return self.unflushed.extend(is_first.then_some(queue)),
                 Err(Closed(unsent)) => frame = unsent,
             }
         }
-        if let Some(queue) = self.open_lane(to).map(|lane| lane.queue.clone()) {
-            // A new task does not end before its idle time has passed.
+        if let Some(queue) = self.open_lane(to, &envelope) {
+            // The push cannot fail, because a new lane stays open for at least the idle time.
             let _ = queue.push_with_call(frame, bulk, call);
             self.unflushed.push(queue);
         }
     }
 
-    /// Has a long message encoded apart, one after the other for each destination. Later messages may overtake it.
+    /// Returns the destination of the peer's second connection, which carries long replies. Returns `shared` if too few
+    /// connections are available.
+    fn destination_for_long(&mut self, shared: Destination) -> Destination {
+        let own = Destination { is_for_long: true, ..shared.clone() };
+        self.long_lanes.retain(|to| self.lanes.get(to).is_some_and(|lane| !lane.queue.is_closed()));
+        if !self.long_lanes.contains(&own) {
+            if self.long_lanes.len() >= LONG_LANES || self.slots.available_permits() <= self.limit / 2 {
+                return shared;
+            }
+            self.long_lanes.push(own.clone());
+        }
+        own
+    }
+
+    /// Encodes a large message on a blocking thread and then queues it. Only one large message per destination is
+    /// encoded at a time. Later messages may overtake the large message.
     fn send_long(&mut self, to: Destination, envelope: Envelope) {
         let address = to.address;
-        let open = self.lanes.get(&to).map(|lane| &lane.queue).filter(|queue| queue.announce()).cloned();
-        let new = || self.open_lane(to).map(|lane| lane.queue.clone()).filter(|queue| queue.announce());
+        let open = self.open_queue(&to, &envelope).filter(|queue| queue.announce());
+        let new = || self.open_lane(to, &envelope).filter(|queue| queue.announce());
         let Some(queue) = open.or_else(new) else { return };
         self.runtime.spawn(async move {
             let turn = queue.long.lock().await;
             let encoding = tokio::task::spawn_blocking(move || encode(address, &envelope));
             if let Ok(Some(frame)) = encoding.await {
-                // It was announced, so the queue is open.
+                // The announcement keeps a lane's queue open. The push fails only if the queue belongs to a return path
+                // that has ended.
                 let _ = queue.push(frame, false);
                 queue.arrived.notify_one();
             }
-            queue.lock().announced -= 1;
+            queue.end_announcement();
             drop(turn);
         });
     }
 
-    /// Starts a task for a destination, unless there are too many.
-    fn open_lane(&mut self, to: Destination) -> Option<&Lane> {
-        self.lanes.retain(|_, lane| !lane.queue.is_closed());
-        if self.lanes.len() >= self.limit {
-            let (address, limit) = (to.address, self.limit);
-            tracing::debug!(
-                "dropped a message to {address}: the limit of {limit} outbound peer connections has been reached"
+    /// Returns the queue of an existing connection that can carry a message. The queue may have been closed.
+    fn open_queue(&self, to: &Destination, envelope: &Envelope) -> Option<Arc<Queue>> {
+        let port = self.server_port.as_ref().filter(|_| is_reply(&envelope.body) && !to.is_for_long);
+        let return_path = port.and_then(|port| port.return_paths.find(to.address, &envelope.body, &self.protection));
+        return_path.or_else(|| self.lanes.get(to).map(|lane| lane.queue.clone()))
+    }
+
+    /// Starts a task for a destination and returns its queue. Returns `None` if the connection limit has been reached.
+    fn open_lane(&mut self, to: Destination, envelope: &Envelope) -> Option<Arc<Queue>> {
+        // The destination may already have a lane, if the caller chose a return path that has just ended.
+        if let Some(lane) = self.lanes.get(&to).filter(|lane| !lane.queue.is_closed()) {
+            return Some(lane.queue.clone());
+        }
+        if self.pruned.elapsed() >= PRUNE_EVERY {
+            self.lanes.retain(|_, lane| !lane.queue.is_closed());
+            self.pruned = Instant::now();
+        }
+        let Some(slot) = self.take_slot(envelope) else {
+            tracing::warn!(
+                target: RATE_LIMITED,
+                "dropped a message to {}: the limit of connections to and from other agents has been reached; {}",
+                to.address,
+                Share::Server.remedy()
             );
             return None;
-        }
+        };
         let queue = Arc::new(Queue::default());
-        let connecting = keep_connected(to.clone(), queue.clone(), self.protection.clone(), self.events.clone());
-        let task = self.runtime.spawn(connecting).abort_handle();
-        Some(self.lanes.entry(to).insert_entry(Lane { queue, task }).into_mut())
+        let link = Link {
+            to: to.clone(),
+            queue: queue.clone(),
+            protection: self.protection.clone(),
+            memory: self.memory.clone(),
+            events: self.events.clone(),
+        };
+        let task = self.runtime.spawn(async move {
+            keep_connected(&link).await;
+            drop(slot);
+        });
+        self.lanes.insert(to, Lane { queue: queue.clone(), task: task.abort_handle() });
+        Some(queue)
+    }
+
+    /// Acquires a permit to open a lane for a message. The last quarter of the permits is reserved for lanes to
+    /// servers.
+    fn take_slot(&self, envelope: &Envelope) -> Option<OwnedSemaphorePermit> {
+        let port = self.server_port.as_ref();
+        let is_allowed = self.slots.available_permits() > self.limit / 4
+            || is_for_servers(&envelope.body)
+            || port.is_some_and(|port| port.is_server(envelope.to));
+        let own = is_allowed.then(|| self.slots.clone().try_acquire_owned().ok()).flatten();
+        own.or_else(|| port?.borrow_slot())
     }
 }
 
@@ -168,7 +268,7 @@ impl Drop for Peers {
     }
 }
 
-/// Encodes a message, unless it is larger than peers accept.
+/// Encodes a message, or returns `None` if it exceeds the maximum size that peers accept.
 fn encode(address: SocketAddr, envelope: &Envelope) -> Option<Bytes> {
     let frame = wire::encode_frame(envelope);
     let fits = frame.len() <= wire::HEADER_BYTES + wire::MAX_BODY_BYTES;
@@ -178,8 +278,8 @@ fn encode(address: SocketAddr, envelope: &Envelope) -> Option<Bytes> {
     fits.then_some(frame)
 }
 
-/// Returns whether a message may wait for all others. The pieces of snapshots and of command output are many and large.
-/// A heartbeat that waited behind them on a slow link would come too late.
+/// Returns whether a message has low priority. Snapshot chunks and chunks of command output have low priority, because
+/// they are large and numerous. On a slow link, a heartbeat that was queued behind them would arrive too late.
 fn is_bulk(body: &Body) -> bool {
     match body {
         Body::Raft(message) => matches!(message.kind, MessageKind::Piece(_)),
@@ -187,171 +287,10 @@ fn is_bulk(body: &Body) -> bool {
     }
 }
 
-/// Frames that wait for a connection, or for its last write to complete.
-#[derive(Default)]
-struct Queue {
-    waiting: Mutex<Waiting>,
-    /// Held while a long message is encoded: the memory for one is enough.
-    long: tokio::sync::Mutex<()>,
-    arrived: Notify,
-}
-
-#[derive(Default)]
-struct Waiting {
-    frames: Frames,
-    bulk: Frames,
-    /// The calls among `frames` that must not be carried out twice.
-    calls: Vec<SentCall>,
-    /// Number of messages that are being encoded.
-    announced: usize,
-    /// Whether the task has ended, so that no more frames are accepted.
-    closed: bool,
-}
-
-/// Frame that a closed queue did not accept.
-#[derive(Debug)]
-struct Closed(Bytes);
-
-impl Queue {
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Adds a frame, or drops it if the queue is full. Returns whether it is the only one, so that the task may be asleep.
-    fn push(&self, frame: Bytes, bulk: bool) -> Result<bool, Closed> {
-        self.push_with_call(frame, bulk, None)
-    }
-
-    /// Adds a frame as [`push`](Self::push) does, and remembers its call until the frame is taken.
-    fn push_with_call(&self, frame: Bytes, bulk: bool, call: Option<SentCall>) -> Result<bool, Closed> {
-        let mut waiting = self.lock();
-        if waiting.closed {
-            return Err(Closed(frame));
-        }
-        let was_empty = waiting.is_empty();
-        let frames = if bulk { &mut waiting.bulk } else { &mut waiting.frames };
-        if frames.bytes + frame.len() > QUEUE_BYTES && !frames.frames.is_empty() {
-            return Ok(false);
-        }
-        frames.push(frame);
-        waiting.calls.extend(call);
-        Ok(was_empty)
-    }
-
-    /// Keeps the queue open for a frame that will follow. Returns false if it is closed.
-    fn announce(&self) -> bool {
-        let mut waiting = self.lock();
-        waiting.announced += usize::from(!waiting.closed);
-        !waiting.closed
-    }
-
-    /// Returns the next frames to send: all waiting frames, followed by at most one bulk frame. Thus neither kind
-    /// delays the other for longer than one frame takes.
-    fn take(&self) -> Frames {
-        let mut waiting = self.lock();
-        let mut frames = std::mem::take(&mut waiting.frames);
-        waiting.calls.clear();
-        if let Some(piece) = waiting.bulk.pop() {
-            frames.push(piece);
-        }
-        frames
-    }
-
-    /// Drops all frames, and returns their calls.
-    fn clear(&self) -> Vec<SentCall> {
-        let mut waiting = self.lock();
-        (waiting.frames, waiting.bulk) = Default::default();
-        std::mem::take(&mut waiting.calls)
-    }
-
-    fn is_empty(&self) -> bool {
-        self.lock().is_empty()
-    }
-
-    /// Closes the queue if it is empty. Returns whether it is closed.
-    fn close_if_empty(&self) -> bool {
-        let mut waiting = self.lock();
-        waiting.closed = waiting.is_empty() && waiting.announced == 0;
-        waiting.closed
-    }
-
-    fn is_closed(&self) -> bool {
-        self.lock().closed
-    }
-
-    /// Waits for a frame. Returns false if none arrives within the idle time.
-    async fn wait(&self) -> bool {
-        while self.is_empty() {
-            if timeout(IDLE, self.arrived.notified()).await.is_err() {
-                return !self.is_empty();
-            }
-        }
-        true
-    }
-}
-
-impl Waiting {
-    fn is_empty(&self) -> bool {
-        self.frames.frames.is_empty() && self.bulk.frames.is_empty()
-    }
-}
-
-/// Frames as one buffer of many chunks, so that all waiting frames leave with one system call and without a copy.
-#[derive(Default)]
-struct Frames {
-    frames: VecDeque<Bytes>,
-    bytes: usize,
-}
-
-impl Frames {
-    fn push(&mut self, frame: Bytes) {
-        self.bytes += frame.len();
-        self.frames.push_back(frame);
-    }
-
-    fn pop(&mut self) -> Option<Bytes> {
-        let frame = self.frames.pop_front()?;
-        self.bytes -= frame.len();
-        Some(frame)
-    }
-}
-
-impl Buf for Frames {
-    fn remaining(&self) -> usize {
-        self.bytes
-    }
-
-    fn chunk(&self) -> &[u8] {
-        self.frames.front().map_or(&[], |frame| frame)
-    }
-
-    fn chunks_vectored<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
-        let mut filled = 0;
-        for (slice, frame) in slices.iter_mut().zip(&self.frames) {
-            *slice = IoSlice::new(frame);
-            filled += 1;
-        }
-        filled
-    }
-
-    fn advance(&mut self, mut count: usize) {
-        self.bytes -= count;
-        while count > 0 {
-            let front = self.frames.front_mut().expect("cannot advance past the end of the queued bytes");
-            if count < front.len() {
-                front.advance(count);
-                return;
-            }
-            count -= front.len();
-            self.frames.pop_front();
-        }
-    }
-}
-
-/// Reason why a connection failed or ended.
+/// The reason why a connection failed or was closed.
 #[derive(Debug)]
 enum Failure {
-    /// One side does not accept the other, which only an operator can change.
+    /// One side rejected the other. An operator must fix the configuration.
     Refused(String),
     Lost(io::Error),
     /// The peer has closed the connection.
@@ -364,8 +303,19 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// Connects whenever there is something to send, with exponential backoff after failures. Ends after the idle time.
-async fn keep_connected(to: Destination, queue: Arc<Queue>, protection: Protection, events: Option<Sender<Event>>) {
+/// The state of the task that maintains one outbound connection.
+struct Link {
+    to: Destination,
+    queue: Arc<Queue>,
+    protection: Protection,
+    memory: Memory,
+    events: Option<Sender<Event>>,
+}
+
+/// Runs a lane: connects whenever there are frames to send, with exponential backoff after failures. Returns once the
+/// lane has been idle for `IDLE`.
+async fn keep_connected(link: &Link) {
+    let Link { to, queue, events, .. } = link;
     let address = to.address;
     let mut backoff = BACKOFF;
     let mut last_refusal = None;
@@ -378,12 +328,13 @@ async fn keep_connected(to: Destination, queue: Arc<Queue>, protection: Protecti
             continue;
         }
         let begun = Instant::now();
-        if let Err(failure) = connect_and_send(&to, &queue, &protection).await {
-            // The queued messages are stale, and their senders retry them if needed. A peer that closed may accept a new connection.
+        if let Err(failure) = connect_and_send(link).await {
+            // After a failure, the queued messages are stale and are dropped. Their senders retry if needed. After a
+            // clean close, the messages are kept, because the peer may accept a new connection.
             let unsent = if matches!(failure, Failure::Closed) { Vec::new() } else { queue.clear() };
             match failure {
                 Failure::Closed => tracing::debug!("peer {address} closed the connection"),
-                // One line is enough for the operator, who must act.
+                // Warn only once per reason, since the refusal repeats until an operator acts.
                 Failure::Refused(why) if last_refusal.as_ref() != Some(&why) => {
                     tracing::warn!("no connection to peer {address}: {why}");
                     last_refusal = Some(why);
@@ -391,22 +342,22 @@ async fn keep_connected(to: Destination, queue: Arc<Queue>, protection: Protecti
                 Failure::Refused(why) => tracing::debug!("no connection to peer {address}: {why}"),
                 Failure::Lost(error) => tracing::debug!("no connection to peer {address}: {error}"),
             }
-            if let Some(events) = &events {
-                // A stopped agent needs no report.
+            if let Some(events) = events {
+                // Sending fails only if the agent has stopped and no longer needs the report.
                 let _ = events.send(Event::Input(Input::Disconnected { to: address, unsent }));
             }
         }
-        // Only a connection that lasted shows that the peer is healthy. A peer that accepts and closes at once must not
-        // be tried again without a pause.
+        // Reset the backoff only after a long-lived connection. Otherwise a peer that accepts and immediately closes
+        // would be retried in a tight loop.
         backoff = if begun.elapsed() > MAX_BACKOFF { BACKOFF } else { (backoff * 2).min(MAX_BACKOFF) };
         tokio::time::sleep(backoff).await;
     }
 }
 
-/// Opens a connection.
+/// Opens a TCP connection to a peer and sets its socket options.
 async fn connect(address: SocketAddr) -> io::Result<WatchedStream> {
     let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-    let stream = connected.unwrap_or_else(|_| Err(late("the connection attempt timed out")))?;
+    let stream = connected.unwrap_or_else(|_| Err(timed_out("the connection attempt timed out")))?;
     super::prepare(&stream);
     if let Err(error) = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES) {
         tracing::debug!("cannot set TCP_NOTSENT_LOWAT on a peer connection: {error}");
@@ -414,34 +365,37 @@ async fn connect(address: SocketAddr) -> io::Result<WatchedStream> {
     Ok(WatchedStream::new(stream))
 }
 
-fn late(what: &'static str) -> io::Error {
+fn timed_out(what: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, what)
 }
 
-/// Opens a connection and sends queued frames until it ends.
-async fn connect_and_send(to: &Destination, queue: &Queue, protection: &Protection) -> Result<(), Failure> {
+/// Opens and authenticates a connection, then sends queued frames until the connection ends.
+async fn connect_and_send(link: &Link) -> Result<(), Failure> {
+    let Link { to, protection, .. } = link;
     let tls = protection.tls.as_ref();
     if let Some(issued) = tls.and_then(PeerTls::issued) {
         let available = timeout(HANDSHAKE_TIMEOUT, issued.available()).await;
-        available.map_err(|_| late("auto_encrypt has not obtained a certificate yet"))?;
+        available.map_err(|_| timed_out("auto_encrypt has not obtained a certificate yet"))?;
     }
     let stream = connect(to.address).await?;
     let Some((connector, name)) = tls.and_then(|tls| tls.connector(to.address.ip(), &to.proof)) else {
         let keys = protection.keys.outbound_keys();
         if !keys.is_empty() {
-            return send_with_keys(to, queue, protection, stream, &keys).await;
+            return send_with_keys(link, stream, &keys).await;
         }
         tracing::debug!("connected to peer {}", to.address);
         let refusal =
             || "the peer requires authentication: set encrypt (the gossip key) or verify_outgoing (TLS)".to_owned();
-        return send_frames(stream, queue, || true, refusal).await;
+        return exchange(link, stream, Peer::new(PeerIdentity::Unknown), || true, refusal).await;
     };
     let secured = timeout(HANDSHAKE_TIMEOUT, connector.connect(name, stream)).await;
-    let secured = secured.unwrap_or_else(|_| Err(late("the TLS handshake timed out")));
+    let secured = secured.unwrap_or_else(|_| Err(timed_out("the TLS handshake timed out")));
     let stream = secured.map_err(|error| match error.kind() {
-        io::ErrorKind::UnexpectedEof => {
-            Failure::Refused("the peer does not accept TLS: check that it has a certificate".to_owned())
-        }
+        io::ErrorKind::UnexpectedEof => Failure::Refused(
+            "the peer did not accept the TLS connection: check that the peer has a certificate and has not reached \
+             its connection limit"
+                .to_owned(),
+        ),
         _ => error.into(),
     })?;
     tracing::debug!("connected to peer {} over TLS", to.address);
@@ -452,18 +406,14 @@ async fn connect_and_send(to: &Destination, queue: &Queue, protection: &Protecti
              the server name {name}"
         )
     };
-    send_frames(stream, queue, || true, refusal).await
+    let identity = tls.map_or(PeerIdentity::Unknown, |tls| tls.identity(stream.get_ref().1.peer_certificates()));
+    exchange(link, stream, Peer::new(identity), || true, refusal).await
 }
 
-/// Proves to a peer that we know a gossip key, and sends queued frames until the connection ends or another key becomes the
-/// primary one. While keys are replaced, the peer may not know the first of our keys, and one of the others.
-async fn send_with_keys(
-    to: &Destination,
-    queue: &Queue,
-    protection: &Protection,
-    stream: WatchedStream,
-    keys: &[Key],
-) -> Result<(), Failure> {
+/// Authenticates with a gossip key, then sends queued frames until the connection ends or the primary key changes.
+/// Tries each of `keys` in order, because during a key rotation the peer might not have this agent's primary key.
+async fn send_with_keys(link: &Link, stream: WatchedStream, keys: &[Key]) -> Result<(), Failure> {
+    let Link { to, protection, .. } = link;
     let (mut first, mut refusal) = (Some(stream), None);
     for key in keys {
         let stream = match first.take() {
@@ -471,12 +421,13 @@ async fn send_with_keys(
             None => connect(to.address).await?,
         };
         let secured = timeout(HANDSHAKE_TIMEOUT, protection.keys.connect(stream, key)).await;
-        match secured.unwrap_or_else(|_| Err(late("the gossip key handshake timed out"))) {
+        match secured.unwrap_or_else(|_| Err(timed_out("the gossip key handshake timed out"))) {
             Ok(stream) => {
                 tracing::debug!("connected to peer {} and authenticated with a gossip key", to.address);
                 let is_current = || protection.keys.outbound_key().as_ref() == keys.first() && protection.keys.has(key);
                 let refusal = || "the peer requires TLS: set verify_outgoing".to_owned();
-                return send_frames(stream, queue, is_current, refusal).await;
+                let peer = Peer { identity: PeerIdentity::Member, key: Some(key.clone()) };
+                return exchange(link, stream, peer, is_current, refusal).await;
             }
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => refusal = Some(error.to_string()),
             Err(error) => return Err(error.into()),
@@ -485,107 +436,97 @@ async fn send_with_keys(
     Err(Failure::Refused(refusal.unwrap_or_default()))
 }
 
-/// Sends queued frames until the connection breaks, the peer closes it, or it has been idle for too long. Peers send
-/// nothing on a connection that they accepted but an alert if they refuse a message, so a read returns only at its end.
-/// `refusal` words the alert. Once the connection is not current any more, nothing else is sent over it.
-async fn send_frames(
-    mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    queue: &Queue,
+/// Sends queued frames and receives replies until the connection breaks, the peer closes it, or it has been idle for
+/// too long. If the peer refuses a message, it sends an alert, and `refusal` provides the error text. Sending stops as
+/// soon as `is_current` returns false.
+async fn exchange(
+    link: &Link,
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    peer: Peer,
     is_current: impl Fn() -> bool,
     refusal: impl Fn() -> String,
 ) -> Result<(), Failure> {
-    let mut unexpected = [0; 1];
-    loop {
-        if !is_current() {
-            return Ok(stream.shutdown().await?);
-        }
+    let (reading, writing) = tokio::io::split(stream);
+    let mut receiving = pin!(receive_replies(link, reading, &peer, refusal));
+    tokio::select! {
+        // Check for a closed connection first, because a frame written to a closed connection is silently lost.
+        biased;
+        failure = &mut receiving => return Err(failure),
+        sent = send_frames(writing, &link.queue, is_current) => sent?,
+    }
+    // Replies may still be on their way. The peer closes the connection after the last one.
+    let _ = timeout(LINGER, receiving).await;
+    Ok(())
+}
+
+/// Sends queued frames. Shuts the stream down when it is idle or when `is_current` returns false.
+async fn send_frames(
+    mut stream: impl AsyncWrite + Unpin,
+    queue: &Queue,
+    is_current: impl Fn() -> bool,
+) -> io::Result<()> {
+    while is_current() {
         let mut frames = queue.take();
         if frames.has_remaining() {
             stream.write_all_buf(&mut frames).await?;
-            // TLS may still hold the end of the last frame.
+            // The TLS layer may still be buffering the end of the last frame.
             stream.flush().await?;
-            continue;
+        } else if !queue.wait().await {
+            break;
         }
-        tokio::select! {
-            // A frame that is written to a closed connection is lost, and its sender cannot tell.
-            biased;
-            end = stream.read(&mut unexpected) => return match end {
-                Ok(1) if unexpected[0] == ALERT => Err(Failure::Refused(refusal())),
-                Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error.into()),
-                _ => Err(Failure::Closed),
-            },
-            something = queue.wait() => if !something {
-                return Ok(stream.shutdown().await?);
-            },
+    }
+    stream.shutdown().await
+}
+
+/// Receives replies from a [return path](super::return_paths) and passes them to the agent. Returns the reason why the
+/// connection ended.
+async fn receive_replies(
+    link: &Link,
+    mut stream: impl AsyncRead + Unpin,
+    peer: &Peer,
+    refusal: impl Fn() -> String,
+) -> Failure {
+    let mut reader = FrameReader::new(&link.memory, None);
+    let report = |event| {
+        // A stopped agent needs no report.
+        if let Some(events) = &link.events {
+            let _ = events.send(event);
         }
+    };
+    let error = loop {
+        match reader.next(&mut stream).await {
+            // The peer tests whether the connection is alive.
+            Ok((Frame::Gossip(_), _)) => {}
+            Ok((Frame::Envelope(envelope), _)) if !is_reply(&envelope.body) => break Malformed::Misdirected.into(),
+            Ok((Frame::Envelope(envelope), share)) => match link.protection.refusal(peer, &envelope) {
+                Some(why) => return Failure::Refused(format!("this agent refused the peer's reply: {why}")),
+                None => report(Event::Message(Input::Message(envelope), share)),
+            },
+            Err(error) => break error,
+        }
+    };
+    match error {
+        _ if reader.rest().first() == Some(&ALERT) => Failure::Refused(refusal()),
+        ReadError::Lost(error) if error.kind() != io::ErrorKind::UnexpectedEof => error.into(),
+        ReadError::Closed | ReadError::Lost(_) => Failure::Closed,
+        ReadError::Malformed(reason) => {
+            report(Event::Input(Input::InvalidFrame { from: Some(link.to.address), reason }));
+            Failure::Lost(io::Error::other(reason))
+        }
+        ReadError::TimedOut | ReadError::NoMemory => Failure::Lost(io::Error::other(error)),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use lictor_core::id::{CallId, PeerId};
+    use tokio::io::AsyncReadExt as _;
     use tokio::net::TcpListener;
 
     use super::*;
     use lictor_core::protocol::Protocol;
 
     const LANES: usize = 256;
-
-    fn frames(parts: &[&'static str]) -> Frames {
-        Frames {
-            frames: parts.iter().map(|part| Bytes::from_static(part.as_bytes())).collect(),
-            bytes: parts.iter().map(|part| part.len()).sum(),
-        }
-    }
-
-    #[test]
-    fn frames_are_one_buffer_for_any_write_size() {
-        let all = b"abcdefghij";
-        for step in 1..=all.len() {
-            let mut frames = frames(&["abc", "d", "efghi", "j"]);
-            let mut read = Vec::new();
-            while frames.has_remaining() {
-                let mut slices = [IoSlice::new(&[]); 2];
-                let filled = frames.chunks_vectored(&mut slices);
-                let offered: Vec<u8> = slices[..filled].iter().flat_map(|slice| slice.to_vec()).collect();
-                let taken = offered.len().min(step);
-                read.extend_from_slice(&offered[..taken]);
-                frames.advance(taken);
-            }
-            assert_eq!(read, all);
-            assert_eq!(frames.bytes, 0);
-        }
-    }
-
-    fn taken(queue: &Queue) -> Vec<Bytes> {
-        queue.take().frames.into()
-    }
-
-    #[test]
-    fn full_queue_drops_the_newest_frame() {
-        for bulk in [false, true] {
-            let queue = Queue::default();
-            queue.push(Bytes::from(vec![1; QUEUE_BYTES + 1]), bulk).unwrap();
-            queue.push(Bytes::from_static(b"dropped"), bulk).unwrap();
-            queue.push(Bytes::from_static(b"not its matter"), !bulk).unwrap();
-            let lengths: Vec<_> = taken(&queue).iter().map(Bytes::len).collect();
-            assert_eq!(lengths, if bulk { [14, QUEUE_BYTES + 1] } else { [QUEUE_BYTES + 1, 14] });
-            queue.push(Bytes::from_static(b"kept"), bulk).unwrap();
-            assert_eq!(queue.take().bytes, 4);
-        }
-    }
-
-    #[test]
-    fn bulk_frames_leave_one_by_one_behind_others() {
-        let queue = Queue::default();
-        for (text, bulk) in [("piece 0", true), ("heartbeat", false), ("piece 1", true), ("append", false)] {
-            queue.push(Bytes::from_static(text.as_bytes()), bulk).unwrap();
-        }
-        assert_eq!(taken(&queue), ["heartbeat", "append", "piece 0"]);
-        queue.push(Bytes::from_static(b"heartbeat"), false).unwrap();
-        assert_eq!(taken(&queue), ["heartbeat", "piece 1"]);
-        assert!(taken(&queue).is_empty() && queue.is_empty());
-    }
 
     fn hello() -> Envelope {
         let (from, to) = (PeerId::numbered(1), PeerId::numbered(2));
@@ -601,7 +542,7 @@ mod tests {
         }
     }
 
-    // The clock of these tests jumps ahead whenever nothing else can happen.
+    // These tests pause tokio's clock, which then advances automatically whenever all tasks are idle.
 
     #[tokio::test(start_paused = true)]
     async fn idle_address_is_removed() {
@@ -609,7 +550,7 @@ mod tests {
         let (there, moved) = (listener.local_addr().unwrap(), SocketAddr::from(([127, 0, 0, 1], 1)));
         let mut peers = Peers::new(tokio::runtime::Handle::current(), LANES, Protection::unkeyed(None));
         for _ in 0..2 {
-            // One address refuses connections, and the other one becomes idle.
+            // The first address refuses connections. The second accepts one, which then becomes idle.
             peers.send(moved, hello());
             peers.send(there, hello());
             peers.flush();
@@ -620,17 +561,17 @@ mod tests {
             tokio::time::sleep(IDLE + CONNECT_TIMEOUT + MAX_BACKOFF).await;
             assert!(peers.lanes.values().all(|lane| lane.queue.is_closed()), "a lane is still open");
         }
-        // A new lane removes the closed ones.
+        // Opening a new lane removes the closed lanes.
         peers.send(SocketAddr::from(([127, 0, 0, 1], 2)), hello());
         peers.flush();
         assert_eq!(peers.lanes.len(), 1);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn addresses_are_limited() {
+    async fn number_of_lanes_is_limited() {
         let mut peers = Peers::new(tokio::runtime::Handle::current(), LANES, Protection::unkeyed(None));
         let address = |n: usize| SocketAddr::from(([127, 0, 0, 1], u16::try_from(n).unwrap() + 1));
-        let destination = |n: usize| Destination { address: address(n), proof: Proof::Agent };
+        let destination = |n: usize| Destination { address: address(n), proof: Proof::Agent, is_for_long: false };
         for n in 0..LANES + 10 {
             peers.send(address(n), hello());
             peers.flush();

@@ -1,4 +1,4 @@
-//! What protects connections between agents, and which messages are refused over them.
+//! Holds the credentials that secure connections between agents, and decides whether an inbound message is allowed.
 
 use std::sync::Arc;
 
@@ -9,10 +9,10 @@ use super::roles::is_from_servers;
 use crate::auto_encrypt::Issuer;
 use crate::tls::{ClusterKeys, PeerIdentity, PeerTls};
 
-/// Protection of connections between agents. Clones share their certificates and keys.
+/// The security settings for connections between agents. Clones share the same certificates and keys.
 #[derive(Clone, Debug)]
 pub(crate) struct Protection {
-    /// TLS with certificates; `None` if there are none.
+    /// The certificate-based TLS configuration, or `None` if there are no certificates.
     pub(crate) tls: Option<PeerTls>,
     /// The gossip keys, which authenticate connections without certificates.
     pub(crate) keys: ClusterKeys,
@@ -20,33 +20,46 @@ pub(crate) struct Protection {
     pub(crate) issuer: Option<Arc<Issuer>>,
 }
 
-/// Sender at the other end of an inbound connection.
+/// The authenticated identity of the peer on an inbound connection.
 #[derive(Clone, Debug)]
 pub(super) struct Sender {
-    /// What it has proven to be.
+    /// The role that the peer has proved.
     pub(super) identity: PeerIdentity,
-    /// The gossip key by which it has.
+    /// The gossip key with which the peer authenticated, if any.
     pub(super) key: Option<Key>,
 }
 
 impl Sender {
-    /// Returns a sender that has shown no gossip key.
+    /// Creates a sender that has not authenticated with a gossip key.
     pub(super) const fn new(identity: PeerIdentity) -> Self {
         Self { identity, key: None }
     }
 }
 
 impl Protection {
-    /// Returns why a message of this sender is refused, if it is.
+    /// Returns whether messages may be sent to `peer` over its inbound connection. The peer must be authenticated at
+    /// least as strongly as on an outbound connection.
+    pub(super) fn may_send_to(&self, peer: &Sender) -> bool {
+        let required = if self.tls.as_ref().is_some_and(PeerTls::encrypts) {
+            PeerIdentity::Agent
+        } else if self.keys.outbound_key().is_some() {
+            PeerIdentity::Member
+        } else {
+            PeerIdentity::Unknown
+        };
+        peer.identity >= required && peer.key.as_ref().is_none_or(|key| self.keys.has(key))
+    }
+
+    /// Returns the reason for refusing `envelope` from `sender`, or `None` if the message is allowed.
     pub(super) fn refusal(&self, sender: &Sender, envelope: &Envelope) -> Option<String> {
-        // An operator removes a key so that nobody who has it can reach the cluster.
+        // Removing a key must also revoke access for connections that are already open.
         if sender.key.as_ref().is_some_and(|key| !self.keys.has(key)) {
             return Some("the sender's gossip key has been removed from the keyring".to_owned());
         }
         let body = &envelope.body;
         let required = |tls: &PeerTls| {
-            let is_from_elsewhere = envelope.cluster != tls.cluster_tag() && body.crosses_datacenters();
-            tls.required_sender(is_from_servers(body), is_from_elsewhere)
+            let is_remote = envelope.cluster != tls.cluster_tag() && body.crosses_datacenters();
+            tls.required_sender(is_from_servers(body), is_remote)
         };
         let by_tls = self.tls.as_ref().map_or(PeerIdentity::Unknown, required);
         if sender.identity < by_tls {
@@ -63,14 +76,14 @@ impl Protection {
                 }
             });
         }
-        let is_stranger = sender.identity == PeerIdentity::Unknown && self.keys.verifies_senders();
-        is_stranger.then(|| "the sender did not authenticate with a gossip key or a certificate".to_owned())
+        let is_unauthenticated = sender.identity == PeerIdentity::Unknown && self.keys.verifies_senders();
+        is_unauthenticated.then(|| "the sender did not authenticate with a gossip key or a certificate".to_owned())
     }
 }
 
 #[cfg(test)]
 impl Protection {
-    /// Returns the protection of an agent that has no gossip key.
+    /// Returns the settings for an agent that has no gossip key.
     pub(crate) fn unkeyed(tls: Option<PeerTls>) -> Self {
         Self { tls, keys: ClusterKeys::new(None).unwrap(), issuer: None }
     }

@@ -1,10 +1,10 @@
-//! Which messages only servers receive, and which only servers send. With `verify_server_hostname`, a peer must have
-//! proven to be one.
+//! Identifies the messages that only servers may send or receive. With `verify_server_hostname`, a peer can exchange
+//! such messages only after proving that it is a server.
 
 use lictor_core::rpc::Body;
 
-/// Returns whether a message is for servers alone. It may contain the log or a client's token. Client agents receive
-/// only answers, and the output of commands.
+/// Returns whether only servers may receive a message. Such messages can contain log entries or a client's token.
+/// Client agents receive only replies and remote execution messages.
 pub(super) fn is_for_servers(body: &Body) -> bool {
     match body {
         Body::ForwardReply { .. } | Body::LeaderReply(_) | Body::Exec(_) => false,
@@ -19,8 +19,8 @@ pub(super) fn is_for_servers(body: &Body) -> bool {
     }
 }
 
-/// Returns whether only servers send a message. From anyone else, it could change the log, or give false answers to
-/// clients.
+/// Returns whether only servers may send a message. Any other sender could use such a message to alter the log or to
+/// forge replies to clients.
 pub(super) fn is_from_servers(body: &Body) -> bool {
     match body {
         Body::Forward(_) | Body::CancelForward { .. } | Body::LeaderQuery | Body::Exec(_) => false,
@@ -32,4 +32,14 @@ pub(super) fn is_from_servers(body: &Body) -> bool {
         | Body::LeaderReply(_)
         | Body::Bootstrap(_) => true,
     }
+}
+
+/// Returns whether a message is a request, which a server answers with a [reply](is_reply).
+pub(super) fn is_request(body: &Body) -> bool {
+    matches!(body, Body::Forward(_) | Body::LeaderQuery)
+}
+
+/// Returns whether a message is a reply. A reply may be sent on a connection that the requester opened.
+pub(super) fn is_reply(body: &Body) -> bool {
+    matches!(body, Body::ForwardReply { .. } | Body::LeaderReply(_))
 }

@@ -1,4 +1,4 @@
-//! Connections between agents with certificates and gossip keys of different kinds.
+//! Tests connections between agents with various combinations of certificates and gossip keys.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::mpsc::{Receiver, channel};
@@ -28,7 +28,7 @@ fn listen(protection: &Protection) -> (Listening, SocketAddr, Receiver<Event>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let (events, inbox) = channel();
-    let limits = Limits { all: CONNECTIONS, per_address: Default::default() };
+    let limits = Limits::new(CONNECTIONS, None);
     (Listening::start(listener, events, limits, protection.clone(), Pool::Lan).unwrap(), address, inbox)
 }
 
@@ -45,8 +45,9 @@ fn envelope(body: Body) -> Envelope {
     }
 }
 
-/// Sends a message that only servers send, then one that every agent sends, and returns those that arrive. A refused
-/// message takes those behind it along, so the second one is repeated.
+/// Sends two messages, and returns those that arrive. Only servers may send the first message, and any agent may send
+/// the second. The second message is sent repeatedly, because a refusal closes the connection and later messages are
+/// then lost.
 async fn received(from: &PeerTls, to: &PeerTls) -> Vec<Body> {
     let protection = |tls: &PeerTls| Protection::unkeyed(Some(tls.clone()));
     let (listening, address, inbox) = listen(&protection(to));
@@ -72,13 +73,13 @@ async fn received(from: &PeerTls, to: &PeerTls) -> Vec<Body> {
 }
 
 #[tokio::test]
-async fn certificate_of_a_client_makes_no_server() {
+async fn client_certificate_cannot_send_server_messages() {
     let authority = Authority::new();
     let server = agent(&authority.sign(SERVER, 4000), true);
     let client = agent(&authority.sign("client.dc1.consul", 4000), true);
     assert_eq!(received(&server, &server).await, [Body::Announce, Body::LeaderQuery]);
     assert_eq!(received(&client, &server).await, [Body::LeaderQuery]);
-    // Without verify_incoming anyone may send anything, even without a certificate.
+    // Without `verify_incoming`, any peer may send any message, even without a certificate.
     let open = agent(&authority.sign(SERVER, 4000), false);
     assert_eq!(received(&client, &open).await, [Body::Announce, Body::LeaderQuery]);
 }
@@ -93,7 +94,7 @@ fn keyed(keys: &[u8], verifies: bool) -> Protection {
     Protection { tls: None, keys: ClusterKeys::new(Some(encryption)).unwrap(), issuer: None }
 }
 
-/// Sends messages for a while, and returns whether any arrived.
+/// Sends up to `tries` messages and returns whether any of them arrived.
 async fn reaches(peers: &mut Peers, address: SocketAddr, inbox: &Receiver<Event>, tries: usize) -> bool {
     while inbox.try_recv().is_ok() {}
     for _ in 0..tries {
@@ -108,7 +109,7 @@ async fn reaches(peers: &mut Peers, address: SocketAddr, inbox: &Receiver<Event>
 }
 
 #[tokio::test]
-async fn gossip_key_lets_members_in_and_nobody_else() {
+async fn only_peers_with_a_gossip_key_are_accepted() {
     let receiver = keyed(&[1, 2], true);
     let (listening, address, inbox) = listen(&receiver);
     for (sender, is_member) in [
@@ -126,7 +127,7 @@ async fn gossip_key_lets_members_in_and_nobody_else() {
 }
 
 #[tokio::test]
-async fn connections_follow_the_primary_key() {
+async fn connections_switch_to_the_new_primary_key() {
     let (receiver, sender) = (keyed(&[1, 2], true), keyed(&[1, 2], true));
     let (listening, address, inbox) = listen(&receiver);
     let mut peers = Peers::new(Handle::current(), CONNECTIONS, sender);
@@ -136,7 +137,7 @@ async fn connections_follow_the_primary_key() {
         verify_incoming: true,
         verify_outgoing: true,
     };
-    // The sender uses the second key before the receiver forgets the first one, so that nothing gets lost.
+    // The sender switches to the second key before the receiver removes the first, so no message is lost.
     peers.authenticate(second([2]));
     receiver.keys.replace(second([2]));
     peers.send(address, envelope(Body::Announce));
@@ -149,15 +150,15 @@ async fn connections_follow_the_primary_key() {
         assert!(start.elapsed() < TIMEOUT, "the message is lost");
         sleep(Duration::from_millis(5)).await;
     }
-    // An open connection ends with its key.
+    // Removing a key closes the connections that were authenticated with it.
     receiver.keys.replace(second([3]));
     assert!(!reaches(&mut peers, address, &inbox, 20).await);
     listening.stop().await;
 }
 
-/// Long answers are encoded elsewhere, one at a time.
+/// Large replies are encoded on a blocking thread, one at a time.
 #[tokio::test]
-async fn long_answers_arrive() {
+async fn large_replies_arrive_in_order() {
     let protection = Protection::unkeyed(None);
     let (listening, address, inbox) = listen(&protection);
     let mut peers = Peers::new(Handle::current(), CONNECTIONS, protection);
@@ -186,7 +187,7 @@ async fn long_answers_arrive() {
 }
 
 #[test]
-fn certificate_request_proves_a_gossip_key_for_one_connection() {
+fn gossip_key_proof_is_valid_for_only_one_connection() {
     let (server, secret) = (keyed(&[1, 2], true).keys, [7; 32]);
     let proofs = |keys: &[u8]| keyed(keys, true).keys.proofs(&secret);
     assert!(server.accepts_proofs(&secret, &proofs(&[3, 2])));

@@ -1,8 +1,9 @@
-//! Tells a peer that does not read from one that is gone.
+//! Detects whether the peer of an outbound connection is unreachable or has only paused reading.
 //!
-//! `TCP_USER_TIMEOUT` ends a connection whose bytes stay unacknowledged, and just as well one whose receive window stays closed (tcp(7)). A
-//! busy agent closes its window on purpose, and its system still answers the probes of that window. For as long as it does, the
-//! connection has a longer timeout.
+//! `TCP_USER_TIMEOUT` closes a connection if sent bytes remain unacknowledged. It also closes the connection if the
+//! peer's receive window stays closed (see tcp(7)). However, a busy agent stops reading on purpose, and its kernel
+//! still answers zero-window probes. This module therefore uses a longer timeout for as long as the probes are
+//! answered.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -19,15 +20,16 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use super::UNACKNOWLEDGED;
 
-/// Longest time for which a peer may read nothing. Probes of its window are ever further apart, so that a partition which begins
-/// meanwhile may not be noticed earlier.
+/// The timeout for a peer that has paused reading. A partition that starts during the pause can also take this long to
+/// detect, because the interval between zero-window probes keeps growing.
 const UNREAD: Duration = Duration::from_secs(60);
 
-/// Time between two looks at a connection that sends.
+/// The interval at which the window of an active connection is checked.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Number of looks after the last write. The first probe leaves some time after the window has closed.
-const LOOKS: u8 = 4;
+/// The number of checks of the peer's receive window after the last write. Several checks are needed, because TCP waits
+/// for some time after the window closes before it sends the first probe.
+const WINDOW_CHECKS: u8 = 4;
 
 /// The first fields of `struct tcp_info`: state, congestion state, retransmissions, unanswered probes, and backoff.
 type Counters = [u8; 5];
@@ -38,33 +40,37 @@ struct TcpInfo;
 
 getsockopt_impl!(TcpInfo, libc::IPPROTO_TCP, libc::TCP_INFO, Counters, GetStruct<Counters>);
 
-/// Returns whether TCP waits for a peer that is there: it backs off, and nothing is lost. One probe may be on its way.
+/// Returns whether the peer is reachable but its receive window is closed. In that state TCP is backing off without
+/// retransmitting, and at most one probe is unanswered.
 fn is_window_closed([_, _, retransmissions, probes, backoff]: Counters) -> bool {
     backoff > 0 && retransmissions == 0 && probes <= 1
 }
 
-/// Connection whose timeout follows the peer's window, as long as one task waits for a read or a write.
+/// A TCP stream that adjusts its timeout to the state of the peer's receive window. The window is checked only while a
+/// single task is polling the stream for a read or a write.
 pub(super) struct WatchedStream {
     stream: TcpStream,
-    looks: Interval,
-    /// Looks that are left. An idle connection has no timer.
+    check_timer: Interval,
+    /// The number of remaining window checks. At zero, the timer is not polled, so an idle connection causes no
+    /// wakeups.
     left: u8,
     timeout: Duration,
 }
 
 impl WatchedStream {
-    /// Watches a connection that was [prepared](super::prepare).
+    /// Wraps a connection whose socket options have been [set](super::prepare).
     pub(super) fn new(stream: TcpStream) -> Self {
-        let mut looks = interval(INTERVAL);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self { stream, looks, left: 0, timeout: UNACKNOWLEDGED }
+        let mut check_timer = interval(INTERVAL);
+        check_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Self { stream, check_timer, left: 0, timeout: UNACKNOWLEDGED }
     }
 
-    /// Adapts the timeout, if a look is due. Where the system does not tell, it stays the short one.
-    fn maybe_look(&mut self, cx: &mut Context<'_>) {
-        while self.left > 0 && self.looks.poll_tick(cx).is_ready() {
+    /// Checks the peer's window if a check is due, and adjusts the timeout. If `TCP_INFO` is unavailable, the short
+    /// timeout applies.
+    fn maybe_check_window(&mut self, cx: &mut Context<'_>) {
+        while self.left > 0 && self.check_timer.poll_tick(cx).is_ready() {
             let is_closed = getsockopt(&self.stream, TcpInfo).is_ok_and(is_window_closed);
-            let (timeout, left) = if is_closed { (UNREAD, LOOKS) } else { (UNACKNOWLEDGED, self.left - 1) };
+            let (timeout, left) = if is_closed { (UNREAD, WINDOW_CHECKS) } else { (UNACKNOWLEDGED, self.left - 1) };
             self.left = left;
             if timeout != self.timeout && SockRef::from(&self.stream).set_tcp_user_timeout(Some(timeout)).is_ok() {
                 self.timeout = timeout;
@@ -72,17 +78,18 @@ impl WatchedStream {
         }
     }
 
-    /// Returns the socket for a write, which may close the window.
+    /// Prepares for a write, and returns the socket. Restarts the window checks, because the write may fill the peer's
+    /// receive window.
     fn for_write(&mut self, cx: &mut Context<'_>) -> Pin<&mut TcpStream> {
-        self.left = LOOKS;
-        self.maybe_look(cx);
+        self.left = WINDOW_CHECKS;
+        self.maybe_check_window(cx);
         Pin::new(&mut self.stream)
     }
 }
 
 impl AsyncRead for WatchedStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.maybe_look(cx);
+        self.maybe_check_window(cx);
         Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }
@@ -129,14 +136,14 @@ mod tests {
         (WatchedStream::new(stream), listener.accept().await.unwrap().0)
     }
 
-    /// Sends so many bytes, and waits for an answer.
+    /// Sends `count` bytes and waits for a one-byte reply.
     async fn send(stream: &mut WatchedStream, count: usize) -> io::Result<u8> {
         stream.write_all(&vec![7; count]).await?;
         stream.read_u8().await
     }
 
     #[tokio::test]
-    async fn reader_that_pauses_gets_everything() {
+    async fn paused_reader_receives_all_data() {
         let transfer = async |count| {
             let (mut sender, mut reader) = pair().await;
             let read = async {
@@ -148,21 +155,21 @@ mod tests {
             assert!(timeout(INTERVAL * 2, sender.read_u8()).await.is_err());
             assert_eq!(SockRef::from(&sender.stream).tcp_user_timeout().unwrap(), Some(UNACKNOWLEDGED));
         };
-        // The sender's buffer takes the smaller one whole, so that no write waits.
+        // The smaller transfer fits entirely in the send buffer, so none of its writes block.
         tokio::join!(transfer(400 << 10), transfer(32 << 20));
     }
 
     #[tokio::test]
-    async fn peer_that_vanishes_is_given_up_soon() {
+    async fn unreachable_peer_times_out_quickly() {
         let vanish = async |is_paused| {
             let (mut sender, reader) = pair().await;
             if is_paused {
                 assert!(timeout(INTERVAL * 5 / 4, send(&mut sender, 32 << 20)).await.is_err());
             }
-            // A filter that accepts no packet, as behind a partition.
+            // Simulate a partition with a filter that drops every packet.
             let nothing = SockFilter::new((libc::BPF_RET | libc::BPF_K) as u16, 0, 0, 0);
             let attached = SockRef::from(&reader).attach_filter(&[nothing]);
-            // Some kernels let only root filter a TCP socket.
+            // Some kernels allow only root to attach a filter to a TCP socket.
             assert!(attached.as_ref().err().is_none_or(|error| error.kind() == io::ErrorKind::PermissionDenied));
             let Some(()) = lictor_test_require::require("socket-filters", attached) else { return };
             let end = timeout(UNREAD / 2, send(&mut sender, 100)).await.expect("the connection is still open");

@@ -1,4 +1,4 @@
-//! Accepting TLS connections.
+//! Accepts TLS connections, and closes refused connections so that the client can see the reason.
 
 use std::io;
 use std::sync::Arc;
@@ -13,21 +13,22 @@ use tokio_rustls::server::TlsStream;
 
 use super::explain;
 
-/// First byte of an alert.
+/// The first byte of a TLS alert record.
 pub(crate) const ALERT: u8 = 0x15;
 
-/// Longest time for a handshake.
+/// The timeout for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Longest time for which a refused client may go on sending.
+/// How long to keep reading from a refused client before closing the connection.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// Acceptor whose certificate can be replaced while connections are open. Clones share it.
+/// A TLS acceptor whose configuration can be replaced without affecting open connections. Clones share the
+/// configuration.
 #[derive(Clone, Debug)]
 pub struct Acceptor(Arc<ArcSwap<ServerConfig>>);
 
 impl Acceptor {
-    /// Returns an acceptor with this configuration.
+    /// Creates an acceptor that uses `config`.
     #[must_use]
     pub fn new(config: Arc<ServerConfig>) -> Self {
         Self(Arc::new(ArcSwap::new(config)))
@@ -38,10 +39,11 @@ impl Acceptor {
         self.0.store(config);
     }
 
-    /// Performs the handshake with a client. A client that is refused learns the reason.
+    /// Performs the TLS handshake with a client. A refused client receives an alert with the reason.
     ///
     /// # Errors
-    /// If the handshake fails or takes too long. The error is a part of a sentence.
+    ///
+    /// Fails if the handshake fails or times out. The error text is meant to be embedded in a log message.
     pub async fn accept<S>(&self, stream: S) -> Result<TlsStream<S>, String>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -50,7 +52,7 @@ impl Acceptor {
     }
 }
 
-/// Performs the handshake with a client. An error is a part of a sentence.
+/// Performs the TLS handshake with a client. The error text is meant to be embedded in a log message.
 pub(crate) async fn accept<S>(acceptor: TlsAcceptor, stream: S) -> Result<TlsStream<S>, String>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -65,8 +67,8 @@ where
     }
 }
 
-/// Closes a connection whose client was told why. What it still sends is read: if unread bytes were left, the system
-/// would reset the connection, and the client might not see the reason.
+/// Closes a refused connection, once the reason for the refusal has been sent. Drains incoming data first, because
+/// closing a socket with unread bytes resets the connection. After a reset, the client might never see the reason.
 pub async fn close_after_refusal(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     let drain = async {
         stream.shutdown().await?;
@@ -74,14 +76,14 @@ pub async fn close_after_refusal(mut stream: impl AsyncRead + AsyncWrite + Unpin
         while stream.read(&mut rest).await? > 0 {}
         io::Result::Ok(())
     };
-    // The connection is closed in any case.
+    // The connection is closed whether or not draining succeeds.
     let _ = timeout(LINGER, drain).await;
 }
 
-/// Closes a connection between agents after an alert, by which the sender learns that its messages are refused. Without
-/// encryption, it is a fatal alert of TLS that means "insufficient security".
+/// Notifies another agent that its messages are refused, then closes the connection. The notification is encoded as a
+/// fatal TLS `insufficient_security` alert, which is valid on an unencrypted connection.
 pub(crate) async fn refuse(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
-    // The peer may have gone.
+    // Ignore errors, because the peer may have disconnected.
     let _ = stream.write_all(&[ALERT, 3, 3, 0, 2, 2, 71]).await;
     close_after_refusal(stream).await;
 }

@@ -1,6 +1,7 @@
 //! The certificate authority with which one server signs certificates for `auto_encrypt`.
 //!
-//! Each server has its own authority. The key never enters the engine, so no log entry, snapshot or response can contain it.
+//! Each server has its own authority. The authority's private key is never passed to the engine, so it cannot leak into
+//! a log entry, snapshot or response.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -19,16 +20,16 @@ use super::{Error, Signer, pem};
 use crate::error::describe;
 use crate::random::random_bytes;
 
-/// The folder in the data directory with the authority's files.
+/// The subdirectory of the data directory that holds the authority's files.
 const FOLDER: &str = "auto-encrypt";
 
-/// The time by which a certificate is backdated, because the clocks of other machines may be behind.
+/// The amount by which each certificate is backdated. This allows for machines whose clocks are behind.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
 
 /// One server's certificate authority for client agents.
 pub struct Authority {
     key: KeyPair,
-    /// The lifetime of the certificates that it issues.
+    /// The lifetime of the certificates that this authority issues.
     lifetime: Duration,
 }
 
@@ -52,10 +53,12 @@ impl PublicKeyData for PublicKey<'_> {
 }
 
 impl Authority {
-    /// Loads the authority from a data directory, or creates it there. Without a directory, it exists only in memory.
+    /// Loads the authority from `data_dir`, or creates it there if it does not exist. If `data_dir` is `None`, the
+    /// authority exists only in memory.
     ///
     /// # Errors
-    /// If the key file is damaged, or a file cannot be written.
+    ///
+    /// Fails if the key file is corrupt or a file cannot be written.
     pub fn open(data_dir: Option<&Path>, lifetime: Duration) -> Result<Self, Error> {
         let failed = |error: rcgen::Error| Error::Incomplete(format!("cannot create the auto_encrypt CA: {error}"));
         let created = || KeyPair::generate().map(|key| Self { key, lifetime }).map_err(failed);
@@ -89,8 +92,9 @@ impl Authority {
         parameters
     }
 
-    /// Signs a certificate, and endorses it with the server's own certificate. `now` is the time since 1970. Returns the chain
-    /// that the module `endorsement` describes, and the time until the chain expires.
+    /// Issues a certificate for a client agent. The server's own certificate endorses the new one, as the `endorsement`
+    /// module describes. `now` is the time since the Unix epoch. Returns the certificate chain and the time until the
+    /// chain expires.
     pub(crate) fn issue(
         &self,
         server: &CertifiedKey,
@@ -100,7 +104,8 @@ impl Authority {
     ) -> Result<(Vec<Vec<u8>>, Duration), String> {
         let failed = |error: rcgen::Error| format!("cannot sign the certificate: {error}");
         let now = Duration::from_secs(now.as_secs());
-        // The chain is valid no longer than the server's certificate, and the client agent must renew before that expires.
+        // The chain cannot outlive the server's certificate, so the client agent must renew before that certificate
+        // expires.
         let expires = server.cert.iter().filter_map(|der| expiry(der)).fold(now + self.lifetime, Duration::min);
         if expires <= now {
             return Err("the server's own certificate has expired: replace its cert_file".to_owned());
@@ -115,7 +120,7 @@ impl Authority {
         let endorser = Issuer::new(named(ENDORSER.to_owned()), Signer::of(server.key.clone())?);
         let endorsement = dated(self.parameters()).signed_by(&self.key, &endorser).map_err(failed)?;
 
-        // The spaces keep programs from reading the common name as a host name.
+        // The spaces prevent other programs from interpreting the common name as a host name.
         let mut parameters = dated(named(format!("Lictor client agent {node}").chars().take(64).collect()));
         for name in &names.dns {
             parameters.subject_alt_names.push(SanType::DnsName(name.clone().try_into().map_err(failed)?));
@@ -141,13 +146,13 @@ fn named(common_name: String) -> CertificateParams {
     parameters
 }
 
-/// Returns when a certificate expires, as the time since 1970.
+/// Returns a certificate's expiry time, as a duration since the Unix epoch.
 pub(super) fn expiry(der: &[u8]) -> Option<Duration> {
     let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
     Some(Duration::from_secs(u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0)))
 }
 
-/// Writes a file atomically. Only its owner can read it.
+/// Atomically writes a file that only its owner can read.
 fn write(folder: &Path, path: &Path, text: &str) -> Result<(), Error> {
     let written = || -> io::Result<()> {
         fs::create_dir_all(folder)?;

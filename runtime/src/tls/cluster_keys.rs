@@ -1,10 +1,11 @@
-//! Connections between agents that have no certificates, but gossip keys in common.
+//! Authenticates connections between agents that share a gossip key but have no certificates.
 //!
-//! TLS encrypts such a connection under a certificate that nobody verifies. Then both sides prove that they know a key of
-//! the cluster: each sends an HMAC, by that key, of a secret that only the two ends of this very connection share (the
-//! exported keying material of TLS, as in the channel binding of RFC 9266). Somebody in the middle has two connections
-//! with two secrets, and can pass no proof on. That takes neither an algorithm nor a library which TLS between agents does
-//! not need anyway, and needs no framing of its own.
+//! The connection is encrypted with TLS, using a self-signed certificate that is not verified. Each side then proves
+//! that it has a gossip key by sending an HMAC of a secret. This secret is exported TLS keying material, as in the
+//! channel binding of RFC 9266, and is unique to the connection. A man in the middle has two connections with different
+//! secrets, and therefore cannot relay a proof.
+//!
+//! This design needs no algorithms or libraries beyond those that TLS already requires, and no custom framing.
 
 use std::io;
 use std::sync::Arc;
@@ -25,16 +26,16 @@ use super::accept::{accept, refuse};
 use super::material::provider;
 use super::verifier::AcceptAny;
 
-/// First byte of a connection whose sender proves to know a key. TLS follows.
+/// The first byte of a connection that is authenticated with a gossip key. The TLS handshake follows.
 pub(crate) const KEYED: u8 = b'K';
 
-/// Longest wait for a proof.
+/// The timeout for receiving the peer's proof.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Size of a proof.
+/// The size of a proof, which is an HMAC-SHA256 tag.
 const PROOF_BYTES: usize = 32;
 
-/// Gossip keys by which agents authenticate each other's connections. Clones share them.
+/// The gossip keys, which agents use to authenticate each other's connections. Clones share the keys.
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterKeys(Arc<Shared>);
 
@@ -45,7 +46,7 @@ struct Shared {
     outbound: Arc<ClientConfig>,
 }
 
-/// Side of a connection. Each has proofs of its own, so that none can be sent back.
+/// One side of a connection. The side is included in each proof, which prevents reflection attacks.
 #[derive(Clone, Copy, Debug)]
 enum Side {
     Sender,
@@ -53,18 +54,19 @@ enum Side {
 }
 
 impl ClusterKeys {
-    /// Draws a certificate for inbound connections.
+    /// Creates the key store and generates a self-signed certificate for inbound connections.
     ///
     /// # Errors
-    /// If the system has no random numbers.
+    ///
+    /// Fails if the system's random number generator is unavailable.
     pub(crate) fn new(encryption: Option<Encryption>) -> io::Result<Self> {
-        let drawn = rcgen::generate_simple_self_signed(Vec::new()).map_err(io::Error::other)?;
-        let key = PrivatePkcs8KeyDer::from(drawn.signing_key.serialize_der());
+        let generated = rcgen::generate_simple_self_signed(Vec::new()).map_err(io::Error::other)?;
+        let key = PrivatePkcs8KeyDer::from(generated.signing_key.serialize_der());
         let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
         let builder = builder.map_err(io::Error::other)?.with_no_client_auth();
         let mut inbound =
-            builder.with_single_cert(vec![drawn.cert.der().clone()], key.into()).map_err(io::Error::other)?;
-        // Each connection takes a proof anyway.
+            builder.with_single_cert(vec![generated.cert.der().clone()], key.into()).map_err(io::Error::other)?;
+        // Session resumption is disabled, since every connection needs a new proof anyway.
         inbound.send_tls13_tickets = 0;
         let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
         let verifier = Arc::new(AcceptAny::new(rustls::crypto::ring::default_provider()));
@@ -83,59 +85,65 @@ impl ClusterKeys {
         self.0.encryption.store(Some(Arc::new(encryption)));
     }
 
-    /// Returns whether senders must prove to know a key.
+    /// Returns whether inbound connections must be authenticated with a gossip key.
     pub(crate) fn verifies_senders(&self) -> bool {
         self.0.encryption.load().as_ref().is_some_and(|encryption| encryption.verify_incoming)
     }
 
-    /// Returns whether a key still counts.
+    /// Returns whether `key` is in the current keyring.
     pub(crate) fn has(&self, key: &Key) -> bool {
         self.0.encryption.load().as_ref().is_some_and(|encryption| encryption.keyring.keys().contains(key))
     }
 
-    /// Returns the key by which outbound connections are authenticated; `None` if they are not.
+    /// Returns the primary key for authenticating outbound connections, or `None` if they are not authenticated.
     pub(crate) fn outbound_key(&self) -> Option<Key> {
         let encryption = self.0.encryption.load();
         encryption.as_ref().filter(|encryption| encryption.verify_outgoing).map(|found| found.keyring.primary().clone())
     }
 
-    /// Returns all keys by which a peer may know us: the primary one, and those that it may still have, or have already, while
-    /// keys are replaced.
+    /// Returns the keys to try for outbound connections, starting with the primary key. Several keys are needed because
+    /// a peer may lack the primary key during a key rotation.
     pub(crate) fn outbound_keys(&self) -> Vec<Key> {
         let encryption = self.0.encryption.load();
         let encryption = encryption.as_ref().filter(|encryption| encryption.verify_outgoing);
         encryption.map_or_else(Vec::new, |found| found.keyring.keys().to_vec())
     }
 
-    /// Returns a proof of each outbound key, for a secret that only the two ends of a TLS connection share.
+    /// Returns one proof for each outbound key, showing that this agent has the key. The proofs are bound to `secret`,
+    /// which is exported from a TLS connection.
     pub(crate) fn proofs(&self, secret: &[u8; PROOF_BYTES]) -> Vec<[u8; PROOF_BYTES]> {
         let proof = |key| prove(key, Side::Sender, secret).as_ref().try_into().ok();
         self.outbound_keys().iter().filter_map(proof).collect()
     }
 
-    /// Returns whether one of a sender's [`proofs`](Self::proofs) is valid, or none is required.
+    /// Returns `true` if at least one of the sender's [`proofs`](Self::proofs) is valid, or if no proof is required.
     pub(crate) fn accepts_proofs(&self, secret: &[u8; PROOF_BYTES], proofs: &[[u8; PROOF_BYTES]]) -> bool {
         let is_proved = |key: &Key| proofs.iter().any(|proof| is_proof(key, Side::Sender, secret, proof));
         let encryption = self.0.encryption.load();
         encryption.as_ref().is_none_or(|found| !found.verify_incoming || found.keyring.keys().iter().any(is_proved))
     }
 
-    /// Authenticates a new outbound connection by a key.
+    /// Authenticates a new outbound connection with `key`.
     ///
     /// # Errors
-    /// If the connection breaks. The error of a peer that does not know the key has the kind `PermissionDenied`.
+    ///
+    /// Fails if the connection breaks. If the peer does not have the key, the error kind is `PermissionDenied`.
     pub(crate) async fn connect<S>(&self, mut stream: S, key: &Key) -> io::Result<client::TlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let denied =
-            || io::Error::new(io::ErrorKind::PermissionDenied, "the peer does not have this agent's gossip key");
+        let denied = || {
+            io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                "the peer does not have this agent's gossip key, or is at its connection limit",
+            )
+        };
         let closed = |error: io::Error| match error.kind() {
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => denied(),
             _ => error,
         };
         stream.write_all(&[KEYED]).await?;
-        // Nobody verifies the name.
+        // The name is a placeholder, because the certificate is not verified.
         let name = ServerName::try_from("agent").map_err(io::Error::other)?;
         let mut stream = TlsConnector::from(self.0.outbound.clone()).connect(name, stream).await.map_err(closed)?;
         let secret = stream.get_ref().1.export_keying_material([0; PROOF_BYTES], LABEL, None);
@@ -147,10 +155,13 @@ impl ClusterKeys {
         if is_proof(key, Side::Receiver, &secret, &proof) { Ok(stream) } else { Err(denied()) }
     }
 
-    /// Authenticates an inbound connection that begins with [`KEYED`]. Returns it with the sender's key.
+    /// Authenticates an inbound connection whose first byte is [`KEYED`]. Returns the TLS stream and the key that the
+    /// peer used.
     ///
     /// # Errors
-    /// If the sender does not prove to know one of our keys. The error is a part of a sentence.
+    ///
+    /// Fails if the peer does not prove that it has a key from our keyring. The error text is meant to be embedded in a
+    /// log message.
     pub(crate) async fn accept<S>(&self, mut stream: S) -> Result<(server::TlsStream<S>, Key), String>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -177,7 +188,7 @@ impl ClusterKeys {
     }
 }
 
-/// Names the purpose of the secret that both sides export.
+/// The TLS exporter label. Both sides derive the shared secret from this label.
 const LABEL: &[u8] = b"EXPORTER-lictor-cluster-key";
 
 fn with_side(side: Side, secret: &[u8; PROOF_BYTES]) -> [u8; PROOF_BYTES + 1] {

@@ -1,13 +1,14 @@
-//! Verification of the certificates that `auto_encrypt` issues.
+//! Verifies the certificates that `auto_encrypt` issues.
 //!
-//! Such a certificate comes with this chain:
+//! Each of these certificates comes with the following chain:
 //!
 //! 1. the client agent's certificate, signed by the [`Authority`](super::Authority) of one server,
 //! 2. an *endorsement*: a CA certificate for that authority, signed with the key of the server's own certificate,
 //! 3. the server's own certificate and its intermediates, which lead to `ca_file`.
 //!
-//! The issuer of an endorsement is named [`ENDORSER`] and not after the server's certificate. Ordinary verification
-//! therefore never finds a path from the first certificate to `ca_file`, and only [`verify`] accepts the chain.
+//! The issuer name of an endorsement is [`ENDORSER`], not the subject of the server's certificate. Standard
+//! verification therefore never finds a path from the first certificate to `ca_file`, and only [`verify`] accepts the
+//! chain.
 
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
@@ -17,17 +18,18 @@ use webpki::EndEntityCert;
 
 use super::trust::Trust;
 
-/// The common name of the issuer of all endorsements.
+/// The issuer's common name in every endorsement.
 pub(super) const ENDORSER: &str = "Lictor server endorsing its auto_encrypt CA";
 
-/// Returns whether a certificate with these intermediates claims to come from `auto_encrypt`. Its holder never counts as
-/// a server.
+/// Returns whether a certificate chain claims to come from `auto_encrypt`, judging by its `intermediates`. Does not
+/// verify the chain. A peer with such a chain is never treated as a server.
 pub(super) fn is_claimed(intermediates: &[CertificateDer<'_>]) -> bool {
     let first = intermediates.first().and_then(|first| EndEntityCert::try_from(first).ok());
     first.is_some_and(|first| first.issuer().ends_with(ENDORSER.as_bytes()))
 }
 
-/// Verifies that a trusted server with this name has endorsed the authority that signed a certificate.
+/// Verifies an `auto_encrypt` chain. A trusted server must have endorsed the authority that signed `end_entity`. That
+/// server's certificate must be valid for `server_name`.
 pub(super) fn verify(
     trust: &Trust,
     server_name: &ServerName<'_>,

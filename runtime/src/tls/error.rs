@@ -1,4 +1,4 @@
-//! Errors of TLS, written for operators.
+//! Defines the errors from loading TLS files, and explains TLS connection failures for operators.
 
 use std::error::Error as StdError;
 use std::io;
@@ -8,32 +8,32 @@ use rustls::{AlertDescription, CertificateError};
 
 use crate::error::describe;
 
-/// Reason why certificates or keys cannot be used.
+/// An error from loading certificates or keys.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A file or directory could not be read.
     #[error("cannot read {}: {}", path.display(), describe(source))]
     Read {
-        /// The file or directory.
+        /// The path that could not be read.
         path: PathBuf,
-        /// The system's error.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// A file does not have the expected content.
     #[error("{}: {why}", path.display())]
     Content {
-        /// The file or directory.
+        /// The path of the invalid file or directory.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the problem.
         why: String,
     },
-    /// An option is missing that another one needs.
+    /// An option is set, but another option that it requires is missing.
     #[error("{0}")]
     Incomplete(String),
 }
 
-/// Describes the failure of a TLS connection as a part of a sentence. Returns `None` if the error has another cause than
-/// TLS.
+/// Returns an explanation of a TLS failure, to be embedded in a longer message. Returns `None` if `error` was not
+/// caused by TLS.
 #[must_use]
 pub fn explain(error: &(dyn StdError + 'static)) -> Option<String> {
     let mut cause = Some(error);
@@ -41,7 +41,7 @@ pub fn explain(error: &(dyn StdError + 'static)) -> Option<String> {
         if let Some(tls) = error.downcast_ref::<rustls::Error>() {
             return Some(describe_tls(tls));
         }
-        // An I/O error does not return the error inside it as its source, but the source of that one.
+        // `io::Error::source` skips the wrapped error and returns that error's source, so unwrap it explicitly.
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         cause = inner.map(|inner| inner as &(dyn StdError + 'static)).or_else(|| error.source());
     }
@@ -80,16 +80,16 @@ fn describe_certificate(error: &CertificateError) -> String {
     }
 }
 
-/// Removes the notation in which the library lists names: `DnsName("localhost")`.
+/// Strips the debug notation from a list of names, turning `DnsName("localhost")` into `localhost`.
 fn plain_names(names: &str) -> String {
     names.replace("DnsName(\"", "").replace("IpAddress(", "").replace("\")", "").replace(')', "")
 }
 
-/// Describes the reason that the other side gave for its refusal.
+/// Explains a TLS alert that the peer sent when it refused the connection.
 fn describe_alert(alert: AlertDescription) -> String {
     let reason = match alert {
         AlertDescription::CertificateRequired => "it requires a client certificate",
-        // TLS has one word for both.
+        // TLS uses the same alert for a certificate that has expired and for one that is not valid yet.
         AlertDescription::CertificateExpired => "our certificate has expired or is not valid yet",
         AlertDescription::UnknownCA => "it does not trust the CA that signed our certificate",
         AlertDescription::BadCertificate
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tls_errors_are_found_inside_others() {
+    fn wrapped_tls_errors_are_explained() {
         let expired = || rustls::Error::InvalidCertificate(CertificateError::Expired);
         let wrapped = io::Error::new(io::ErrorKind::InvalidData, expired());
         assert_eq!(explain(&wrapped).as_deref(), Some("the certificate has expired"));

@@ -1,4 +1,4 @@
-//! The certificate that a client agent gets through `auto_encrypt`.
+//! Holds the certificate that a client agent obtains through `auto_encrypt`, and supplies it to TLS handshakes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,7 +25,8 @@ pub struct Issued {
 }
 
 impl Issued {
-    /// Returns an empty slot for a certificate that has these names in addition to the default ones.
+    /// Creates an empty holder for a certificate. The certificate request will include `names` in addition to the
+    /// default names.
     #[must_use]
     pub fn new(names: Names) -> Arc<Self> {
         Arc::new(Self { names, current: watch::Sender::new(None), renewal: Notify::new(), failures: AtomicU64::new(0) })
@@ -43,7 +44,8 @@ impl Issued {
         expires.unwrap_or_default().saturating_sub(time_of_day().unwrap_or_default())
     }
 
-    /// Returns the number of attempts in which no server issued a certificate.
+    /// Returns the number of failed attempts to obtain a certificate. An attempt fails if none of the servers issues
+    /// one.
     #[must_use]
     pub fn failures(&self) -> u64 {
         self.failures.load(Ordering::Relaxed)
@@ -53,7 +55,7 @@ impl Issued {
         self.failures.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Waits for a call of [`renew`](Self::renew).
+    /// Waits until [`renew`](Self::renew) is called.
     pub(crate) async fn renewal_requested(&self) {
         self.renewal.notified().await;
     }
@@ -66,9 +68,9 @@ impl Issued {
         self.current.send_replace(Some(Arc::new(certificate)));
     }
 
-    /// Waits until there is a certificate.
+    /// Waits until a certificate is available.
     pub(crate) async fn available(&self) {
-        // The channel stays open, because `self` is its sender.
+        // The wait cannot fail, because `self` owns the channel's sender.
         let _ = self.current.subscribe().wait_for(Option::is_some).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Loaded certificates and keys, and the configurations made from them.
+//! Loads certificates and keys, and builds rustls configurations from them.
 
 use std::sync::Arc;
 
@@ -20,33 +20,36 @@ use super::{CipherSuites, Error, Files, Issued, MinVersion, explain, pem};
 
 static NEWEST: [&SupportedProtocolVersion; 1] = [&TLS13];
 
-/// Certificates that an agent or a command trusts, and its own certificate with the key.
+/// The TLS credentials of an agent or a CLI command: its trusted CAs, and its own certificate and key.
 #[derive(Clone, Debug, Default)]
 pub struct Material {
     pub(super) roots: Option<Arc<RootCertStore>>,
     pub(super) identity: Option<Arc<CertifiedKey>>,
-    /// The certificate from `auto_encrypt`, which is used if there is no `identity`.
+    /// The certificate from `auto_encrypt`, which is used if `identity` is `None`.
     pub(super) issued: Option<Arc<Issued>>,
-    /// The name of the servers whose `auto_encrypt` certificates clients may present.
+    /// The server name that is trusted to endorse `auto_encrypt` certificates. Such a client certificate is accepted
+    /// only if a server with this name has endorsed it.
     pub(super) endorser: Option<ServerName<'static>>,
     min_version: MinVersion,
     suites: CipherSuites,
 }
 
-/// Whether a server asks its clients for a certificate.
+/// Whether a server requests or requires client certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ClientCertificates {
     Ignored,
-    /// Clients without one are accepted. A certificate that is shown must be valid.
+    /// A client may omit its certificate, but a certificate that it presents must be valid.
     Optional,
     Required,
 }
 
 impl Material {
-    /// Reads all files.
+    /// Loads the certificates and the key from `files`.
     ///
     /// # Errors
-    /// If a file cannot be read or is damaged, the key does not belong to the certificate, or one of the two is missing.
+    ///
+    /// Fails if a file is unreadable or corrupt, if the key does not match the certificate, or if only one of
+    /// `cert_file` and `key_file` is set.
     pub fn load(files: &Files) -> Result<Self, Error> {
         let mut trusted = Vec::new();
         if let Some(file) = &files.ca_file {
@@ -105,24 +108,26 @@ impl Material {
         Self { issued: issued.filter(|_| self.identity.is_none()), ..self }
     }
 
-    /// Returns whether there is an own certificate, or one will be issued.
+    /// Returns whether there is a certificate to present. Also returns `true` if the certificate will come from
+    /// `auto_encrypt` but has not been issued yet.
     pub(super) const fn has_identity(&self) -> bool {
         self.identity.is_some() || self.issued.is_some()
     }
 
-    /// Returns material that trusts these authorities and has no certificate of its own.
+    /// Returns credentials that trust the CAs in `authorities` and have no certificate to present.
     pub(crate) fn trusting(authorities: impl IntoIterator<Item = rustls::pki_types::CertificateDer<'static>>) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(authorities);
         Self { roots: Some(Arc::new(roots)), ..Self::default() }
     }
 
-    /// Returns why others will refuse the own certificate at present, if they will.
+    /// Returns a warning if peers would currently reject our certificate, for example because it has expired.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
         let (certificate, intermediates) = self.identity.as_ref()?.cert.split_first()?;
         let parsed = ParsedCertificate::try_from(certificate).ok()?;
-        // The validity is verified before the issuer, which may be one that this agent need not know.
+        // The validity period is checked before the issuer, so an empty root store is enough. This agent need not trust
+        // its own issuer.
         let verified = verify_server_cert_signed_by_trust_anchor(
             &parsed,
             &RootCertStore::empty(),
@@ -137,13 +142,13 @@ impl Material {
                 | CertificateError::NotValidYet
                 | CertificateError::NotValidYetContext { .. }),
             )) => super::explain(&rustls::Error::InvalidCertificate(why)),
-            // One that has signed itself may be trusted by others.
+            // Do not warn about a self-signed certificate, because peers may trust it directly.
             Err(error) if !trust::is_self_signed(certificate) => trust::unusable(&error, certificate),
             _ => None,
         }
     }
 
-    /// Returns a warning if the list of cipher suites allows TLS 1.2, but only with keys of another type than the own key.
+    /// Returns a warning if TLS 1.2 is enabled but none of its configured cipher suites supports our key type.
     #[must_use]
     pub fn cipher_suite_warning(&self) -> Option<String> {
         let issued = self.issued.as_ref().map(|_| SignatureAlgorithm::ECDSA);
@@ -160,10 +165,11 @@ impl Material {
         ))
     }
 
-    /// Returns the configuration of a server for clients that verify its name, such as that of the HTTP API.
+    /// Builds a server configuration. It is meant for clients that verify the server's name, such as HTTP API clients.
     ///
     /// # Errors
-    /// If there is no certificate, or clients must be verified and there is no authority to trust.
+    ///
+    /// Fails if there is no certificate, or if `verify_clients` is set and there is no trusted CA.
     pub fn server(&self, verify_clients: bool) -> Result<Arc<ServerConfig>, Error> {
         self.server_asking(if verify_clients { ClientCertificates::Required } else { ClientCertificates::Ignored })
     }
@@ -185,20 +191,24 @@ impl Material {
         Ok(Arc::new(builder.with_cert_resolver(identity)))
     }
 
-    /// Returns the verifier of clients, which need a certificate if `is_required`.
+    /// Builds the verifier for client certificates. Clients without a certificate are rejected if `is_required` is set.
     pub(super) fn client_verifier(&self, is_required: bool) -> Result<Arc<dyn ClientCertVerifier>, Error> {
         let missing = || Error::Incomplete("neither ca_file nor ca_path is set".to_owned());
         let roots = self.roots.clone().ok_or_else(missing)?;
         let builder = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider());
         let builder = if is_required { builder } else { builder.allow_unauthenticated() };
-        let usual = builder.build().map_err(|error| {
+        let standard = builder.build().map_err(|error| {
             Error::Incomplete(format!("cannot set up the verification of client certificates: {error}"))
         })?;
-        Ok(Arc::new(Clients { usual, trust: Trust { roots, provider: provider() }, endorser: self.endorser.clone() }))
+        Ok(Arc::new(Clients {
+            standard,
+            trust: Trust { roots, provider: provider() },
+            endorser: self.endorser.clone(),
+        }))
     }
 
-    /// Returns the configuration of a client that verifies the server's name. Without authorities of its own, it trusts
-    /// those of the system.
+    /// Builds a client configuration that verifies the server's name. If no CAs are configured, the system's CAs are
+    /// trusted.
     #[must_use]
     pub fn client(&self) -> Arc<ClientConfig> {
         self.client_trusting(self.roots.clone().unwrap_or_else(|| Arc::new(system_roots())))
@@ -207,11 +217,11 @@ impl Material {
     pub(super) fn client_trusting(&self, roots: Arc<RootCertStore>) -> Arc<ClientConfig> {
         let builder = self.client_builder();
         match WebPkiServerVerifier::builder_with_provider(roots.clone(), provider()).build() {
-            Ok(usual) => {
-                let verifier = Arc::new(ByName { usual, trust: Trust { roots, provider: provider() } });
+            Ok(standard) => {
+                let verifier = Arc::new(ByName { standard, trust: Trust { roots, provider: provider() } });
                 self.with_identity(builder.dangerous().with_custom_certificate_verifier(verifier))
             }
-            // There is nobody to trust, so that no server is.
+            // There are no trusted CAs, so every server is rejected.
             Err(_) => self.with_identity(builder.with_root_certificates(roots)),
         }
     }
@@ -222,7 +232,7 @@ impl Material {
         builder.expect("the crypto provider supports these TLS versions")
     }
 
-    /// Completes the configuration of a client with the own certificate, if there is one.
+    /// Completes a client configuration by adding our certificate, if there is one.
     pub(super) fn with_identity(
         &self,
         builder: ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>,
@@ -259,7 +269,8 @@ fn system_roots() -> RootCertStore {
     roots
 }
 
-/// Returns the configuration of a client that accepts any certificate, and shows its own if there is one.
+/// Builds a client configuration that accepts any server certificate. The client presents the certificate in
+/// `material`, if there is one.
 #[must_use]
 pub fn unverified(material: &Material) -> Arc<ClientConfig> {
     let verifier = Arc::new(AcceptAny::new(ring::default_provider()));

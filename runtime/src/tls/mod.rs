@@ -1,8 +1,9 @@
-//! TLS: reads certificates and keys from files, and makes the configurations of connections from them.
+//! Loads TLS certificates and keys from files, and builds client and server configurations from them.
 //!
-//! [`Files`] name the files of an agent or a command, and [`Material`] is their content. The HTTP API and the commands
-//! use its configurations; connections between agents use [`PeerTls`], or the gossip keys if there are no certificates.
-//! With `auto_encrypt`, a server has an [`Authority`], and a client agent keeps its certificate in [`Issued`].
+//! [`Files`] lists the files that an agent or a CLI command uses, and [`Material`] holds their contents. The HTTP API
+//! and the CLI use the configurations that `Material` builds. Connections between agents use [`PeerTls`], or the gossip
+//! keys if there are no certificates. With `auto_encrypt`, each server has an [`Authority`], and a client agent keeps
+//! its certificate in [`Issued`].
 
 mod accept;
 mod authority;
@@ -36,25 +37,26 @@ pub use signer::Signer;
 pub use suites::CipherSuites;
 pub use tokio_rustls::{TlsAcceptor, TlsConnector, rustls};
 
-/// First byte of a TLS connection: the type of a handshake record. No other protocol on the same ports begins with it.
+/// The first byte of a TLS connection, which is the handshake record type. No other protocol on the same ports starts
+/// with this byte.
 pub const HELLO: u8 = 0x16;
 
-/// Files and options from which [`Material`] is loaded. All are optional.
+/// The files and options from which [`Material`] is loaded. All of them are optional.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Files {
-    /// File with the certificates of trusted authorities.
+    /// A file of trusted CA certificates.
     pub ca_file: Option<PathBuf>,
-    /// Directory of such files.
+    /// A directory that contains files of trusted CA certificates.
     pub ca_path: Option<PathBuf>,
-    /// Own certificate, followed by intermediate ones if there are any.
+    /// The file with the certificate to present, followed by any intermediate certificates.
     pub cert_file: Option<PathBuf>,
-    /// Private key of the own certificate.
+    /// The file with the private key for `cert_file`.
     pub key_file: Option<PathBuf>,
-    /// Oldest version of TLS that is accepted.
+    /// The minimum TLS version to accept.
     pub min_version: MinVersion,
 }
 
-/// Oldest version of TLS that an agent accepts.
+/// The minimum TLS version that an agent accepts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MinVersion {
     /// TLS 1.2.

@@ -1,4 +1,5 @@
-//! TLS between agents: what each side requires, and what a certificate proves.
+//! Configures TLS between agents. This module defines what each side requires of the other, and which role a
+//! certificate proves.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -18,18 +19,19 @@ use super::trust::Trust;
 use super::verifier::AnyName;
 use super::{Authority, Error, Issued, Material, endorsement};
 
-/// What a peer has proven to be. Each counts for more than the ones before it.
+/// The role that a peer has proved, ordered from least to most trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PeerIdentity {
-    /// Nothing: the connection is not encrypted, or the peer has shown no certificate.
+    /// An unauthenticated peer: the connection is not encrypted, or the peer presented no certificate.
     Unknown,
-    /// A member of this cluster: it knows a gossip key.
+    /// A cluster member, which has proved that it has a gossip key.
     Member,
-    /// An agent of this cluster: its certificate is signed by a trusted authority.
+    /// An agent whose certificate is signed by a trusted CA.
     Agent,
-    /// A server of another datacenter: its certificate has the name of servers there.
+    /// A server in a remote datacenter. Its certificate contains the server name of that datacenter, such as
+    /// `server.dc2.consul`.
     ServerElsewhere,
-    /// A server of this datacenter: its certificate also has the name of servers.
+    /// A server in this datacenter. Its certificate contains the local server name, such as `server.dc1.consul`.
     Server,
 }
 
@@ -45,70 +47,72 @@ impl fmt::Display for PeerIdentity {
     }
 }
 
-/// What the certificate of a peer must prove before it is sent anything.
+/// The role that a peer must prove with its certificate. No message is sent to the peer before it has done so.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Proof {
-    /// That a trusted authority has signed it.
+    /// Any agent whose certificate is signed by a trusted CA.
     Agent,
-    /// That it is a server of this datacenter.
+    /// A server in this datacenter.
     Server,
-    /// That it is a server of another datacenter.
+    /// A server in the named remote datacenter.
     ServerOf(String),
 }
 
-/// Requirements for connections between agents.
+/// The TLS requirements for connections between agents.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// Accept messages only over TLS, and only from peers with a certificate.
+    /// Whether to accept messages only over TLS, and only from peers that present a certificate.
     pub verify_incoming: bool,
-    /// Send messages only over TLS, and only to peers with a certificate.
+    /// Whether to send messages only over TLS, and only to peers that present a certificate.
     pub verify_outgoing: bool,
-    /// Send messages for servers only to peers whose certificate names a server, and, with `verify_incoming`, accept
-    /// those of servers only from such peers. Implies `verify_outgoing`.
+    /// Whether a peer must have `server_name` in its certificate to receive server-only messages. With
+    /// `verify_incoming`, a peer also needs that name to send such messages. Implies `verify_outgoing`.
     pub verify_server_hostname: bool,
-    /// Name in the certificates of this datacenter's servers, such as `server.dc1.consul`.
+    /// The name in the certificates of this datacenter's servers, such as `server.dc1.consul`.
     pub server_name: String,
 }
 
-/// TLS of the connections between an agent and its peers. Clones share their certificates, which can be replaced while
-/// connections are open.
+/// The TLS configuration for connections between an agent and its peers. Clones share the same certificates, which can
+/// be replaced while connections are open.
 #[derive(Clone, Debug)]
 pub struct PeerTls(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    /// The name in the certificates of servers, as text and parsed. It does not change while an agent runs.
+    /// The name in server certificates, as text. `server_name` holds the parsed form. The name cannot change while the
+    /// agent runs.
     name: String,
     server_name: ServerName<'static>,
     configurations: ArcSwap<Configurations>,
-    /// The authority of a server with `auto_encrypt.allow_tls`.
+    /// The CA that issues certificates to client agents. It is set only on a server with `auto_encrypt.allow_tls`.
     authority: OnceLock<Arc<Authority>>,
 }
 
-/// Configurations made from the same policy and certificates.
+/// The rustls configurations built from one policy and one set of certificates.
 #[derive(Debug)]
 struct Configurations {
     policy: Policy,
     material: Material,
-    /// For inbound connections; `None` without a certificate.
+    /// The configuration for inbound connections, or `None` if this agent has no certificate.
     inbound: Option<Arc<ServerConfig>>,
-    /// For outbound connections; `None` if they are not encrypted.
+    /// The configurations for outbound connections, or `None` if they are not encrypted.
     outbound: Option<Outbound>,
 }
 
 #[derive(Debug)]
 struct Outbound {
-    /// Requires a certificate of a trusted authority.
+    /// The configuration that accepts any certificate signed by a trusted CA.
     to_agents: Arc<ClientConfig>,
-    /// Also requires the name of servers.
+    /// The configuration that requires both a trusted CA and the server name.
     to_servers: Arc<ClientConfig>,
 }
 
 impl PeerTls {
-    /// Checks that the certificates suffice for the policy.
+    /// Builds the TLS configuration for `policy` from the certificates in `material`.
     ///
     /// # Errors
-    /// If something is missing that the policy needs.
+    ///
+    /// Fails if the server name is invalid, or if `material` lacks a CA or a certificate that the policy requires.
     pub fn new(policy: Policy, material: &Material) -> Result<Self, Error> {
         let server_name = ServerName::try_from(policy.server_name.clone()).map_err(|_| {
             Error::Incomplete(format!(
@@ -123,98 +127,111 @@ impl PeerTls {
     /// Replaces the certificates for new connections. Open connections are not affected.
     ///
     /// # Errors
-    /// If something is missing that the policy needs. The old certificates then stay.
+    ///
+    /// Fails if `material` lacks a CA or a certificate that the policy requires. The old certificates then remain in
+    /// use.
     pub fn replace(&self, material: &Material) -> Result<(), Error> {
         self.replace_with(&self.0.configurations.load().policy, material)
     }
 
-    /// Replaces the certificates and the policy, except for its `server_name`. Messages on open connections must meet the new
-    /// policy too. Open outbound connections are not affected.
+    /// Replaces the certificates and the policy, except for the policy's `server_name`. The new policy also applies to
+    /// messages that arrive on open inbound connections. Open outbound connections are not affected.
     ///
     /// # Errors
-    /// If something is missing that the policy needs. The old policy and certificates then stay.
+    ///
+    /// Fails if `material` lacks a CA or a certificate that the policy requires. The old policy and certificates then
+    /// remain in use.
     pub fn replace_with(&self, policy: &Policy, material: &Material) -> Result<(), Error> {
         self.0.configurations.store(Arc::new(Configurations::new(policy, &self.0.server_name, material)?));
         Ok(())
     }
 
-    /// Makes a server issue certificates to client agents. Call this before the agent starts. Only the first call has an
-    /// effect.
+    /// Enables a server to issue certificates to client agents with `authority`. Call this before the agent starts.
+    /// Only the first call has an effect.
     pub fn issue_with(&self, authority: Authority) {
         self.0.authority.get_or_init(|| Arc::new(authority));
     }
 
-    /// Returns the authority of a server that issues certificates.
+    /// Returns this server's `auto_encrypt` CA, or `None` if the server does not issue certificates.
     pub(crate) fn authority(&self) -> Option<Arc<Authority>> {
         self.0.authority.get().cloned()
     }
 
-    /// Returns the certificate that was loaded from files.
+    /// Returns this agent's certificate, if it was loaded from a file.
     pub(crate) fn own_certificate(&self) -> Option<Arc<CertifiedKey>> {
         self.0.configurations.load().material.identity.clone()
     }
 
-    /// Returns the slot for the certificate of a client agent that uses `auto_encrypt`.
+    /// Returns the holder of this agent's `auto_encrypt` certificate, or `None` if the agent does not use one.
     pub(crate) fn issued(&self) -> Option<Arc<Issued>> {
         self.0.configurations.load().material.issued.clone()
     }
 
-    /// Returns the acceptor for a certificate request, which does not ask the client for a certificate.
+    /// Returns the acceptor for `auto_encrypt` certificate requests. This acceptor does not require a client
+    /// certificate.
     pub(crate) fn entrance_acceptor(&self) -> Result<TlsAcceptor, String> {
         let configurations = self.0.configurations.load();
-        // A reload may have changed the policy. Without this setting, any holder of a certificate could act as a server.
+        // Check again, because a reload may have changed the policy. Without `verify_server_hostname`, any holder of a
+        // certificate could act as a server.
         if !configurations.policy.verify_server_hostname {
-            return Err("verify_server_hostname is not set, which auto_encrypt.allow_tls requires".to_owned());
+            return Err("auto_encrypt.allow_tls requires verify_server_hostname, which is not set".to_owned());
         }
         let config = configurations.material.server_asking(ClientCertificates::Ignored);
         config.map(TlsAcceptor::from).map_err(|error| error.to_string())
     }
 
-    /// Returns the connector for a certificate request, and the name that the server must have.
+    /// Returns the connector for `auto_encrypt` certificate requests, together with the server name to verify. Returns
+    /// `None` if no CA is configured.
     pub(crate) fn entrance_connector(&self) -> Option<(TlsConnector, ServerName<'static>)> {
         let material = &self.0.configurations.load().material;
         Some((material.client_trusting(material.roots.clone()?).into(), self.0.server_name.clone()))
     }
 
-    /// Returns what a sender must have proven for its message to be accepted. Some messages only servers may send, of this datacenter
-    /// or of any.
-    pub(crate) fn required_sender(&self, is_from_servers: bool, is_from_elsewhere: bool) -> PeerIdentity {
+    /// Returns the minimum identity that is required to send a message. `is_from_servers` means that only servers may
+    /// send the message. `is_remote` means that the sender is allowed to be in another datacenter.
+    pub(crate) fn required_sender(&self, is_from_servers: bool, is_remote: bool) -> PeerIdentity {
         let policy = &self.0.configurations.load().policy;
         match (policy.verify_incoming, policy.verify_server_hostname && is_from_servers) {
             (false, _) => PeerIdentity::Unknown,
             (true, false) => PeerIdentity::Agent,
-            (true, true) if is_from_elsewhere => PeerIdentity::ServerElsewhere,
+            (true, true) if is_remote => PeerIdentity::ServerElsewhere,
             (true, true) => PeerIdentity::Server,
         }
     }
 
-    /// Returns the tag that messages from this datacenter have.
+    /// Returns the cluster tag that identifies messages from this datacenter.
     pub(crate) fn cluster_tag(&self) -> u32 {
         cluster_tag(self.name_parts().0)
     }
 
-    /// Returns the datacenter and the domain in the name of servers, which is `server.<datacenter>.<domain>`.
+    /// Returns the datacenter and the domain from the server name, which has the form `server.<datacenter>.<domain>`.
     pub(crate) fn name_parts(&self) -> (&str, &str) {
         let rest = self.0.name.split_once('.').map_or("", |(_, rest)| rest);
         rest.split_once('.').unwrap_or((rest, ""))
     }
 
-    /// Returns the name in the certificates of servers.
+    /// Returns the name that the certificates of this datacenter's servers must have.
     pub(crate) fn server_name(&self) -> &str {
         &self.0.name
     }
 
-    /// Returns the acceptor for inbound connections; `None` if there is no certificate.
+    /// Returns the acceptor for inbound connections, or `None` if this agent has no certificate.
     pub(crate) fn acceptor(&self) -> Option<TlsAcceptor> {
         self.0.configurations.load().inbound.clone().map(TlsAcceptor::from)
     }
 
-    /// Returns whether the peer's certificate must name a server before it receives messages for servers.
+    /// Returns whether a peer must have the server name in its certificate to receive server-only messages.
     pub(crate) fn verifies_servers(&self) -> bool {
         self.0.configurations.load().policy.verify_server_hostname
     }
 
-    /// Returns the connector for a peer, and the name to verify; `None` if connections are not encrypted.
+    /// Returns whether outbound connections use TLS.
+    pub(crate) fn encrypts(&self) -> bool {
+        self.0.configurations.load().outbound.is_some()
+    }
+
+    /// Returns the connector for a peer, together with the name to verify. Returns `None` if outbound connections are
+    /// not encrypted.
     pub(crate) fn connector(&self, peer: IpAddr, proof: &Proof) -> Option<(TlsConnector, ServerName<'static>)> {
         let configurations = self.0.configurations.load();
         let outbound = configurations.outbound.as_ref()?;
@@ -222,16 +239,17 @@ impl PeerTls {
             Proof::Server => self.0.server_name.clone(),
             Proof::ServerOf(datacenter) => {
                 let name = format!("server.{datacenter}.{}", self.name_parts().1);
-                // No certificate is for our own name there.
+                // If the name is invalid, fall back to the local server name. No remote server has a certificate with
+                // that name.
                 ServerName::try_from(name).unwrap_or_else(|_| self.0.server_name.clone())
             }
-            // This name is not verified.
+            // `to_agents` does not verify the name, so the peer's address serves as a placeholder.
             Proof::Agent => return Some((outbound.to_agents.clone().into(), ServerName::from(peer))),
         };
         Some((outbound.to_servers.clone().into(), name))
     }
 
-    /// Returns what the verified certificates of a connection prove.
+    /// Returns the peer's identity, based on its certificate chain. The chain must already have been verified.
     pub(crate) fn identity(&self, certificates: Option<&[CertificateDer<'_>]>) -> PeerIdentity {
         let Some([certificate, intermediates @ ..]) = certificates else { return PeerIdentity::Unknown };
         if endorsement::is_claimed(intermediates) {
@@ -263,11 +281,11 @@ impl Configurations {
             if required && material.roots.is_none() {
                 return Err(Error::Incomplete(format!("{key} is enabled, so ca_file or ca_path must be set")));
             }
-            // Servers open connections to client agents, too, so each agent accepts some.
+            // Client agents also need a certificate, because servers open connections to them.
             if required && !material.has_identity() {
                 return Err(Error::Incomplete(format!(
-                    "{key} is enabled, so cert_file and key_file must be set, even on client agents, unless these \
-                     use auto_encrypt.tls"
+                    "{key} is enabled, so cert_file and key_file must be set. This also applies to client agents, \
+                     unless they use auto_encrypt.tls"
                 )));
             }
         }
@@ -278,7 +296,7 @@ impl Configurations {
         };
         let mut inbound = material.has_identity().then(|| material.server_asking(clients)).transpose()?;
         if let Some(config) = inbound.as_mut().map(Arc::make_mut) {
-            // A peer that keeps resuming its session would never have to present an unexpired certificate.
+            // Disable session resumption, which would let a peer keep connecting after its certificate has expired.
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
         }

@@ -1,5 +1,5 @@
-//! Certificates and keys in PEM files, as people save them: with a byte order mark, Windows line ends, indentation, or
-//! text around the blocks.
+//! Reads certificates and keys from PEM files. Tolerates a byte order mark, Windows line endings, indentation and text
+//! between the blocks.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,13 +10,14 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use super::Error;
 use crate::read_file;
 
-/// Most bytes of a file. The certificates of all authorities that systems trust take a fiftieth of it.
-const LONGEST: u64 = 16 << 20;
+/// The maximum size of a PEM file, which is about 50 times the size of a typical system CA bundle.
+const MAX_FILE_BYTES: u64 = 16 << 20;
 
-/// Reads all certificates in a file, in their order.
+/// Reads all certificates from a file, in order.
 ///
 /// # Errors
-/// If the file cannot be read, is damaged, or holds no certificate.
+///
+/// Fails if the file is unreadable or corrupt, or contains no certificate.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let found = certificates_in(path, &read(path)?)?;
     match found.is_empty() {
@@ -25,10 +26,11 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> 
     }
 }
 
-/// Reads the first private key in a file: PKCS#8, PKCS#1 or SEC1.
+/// Reads the first private key from a file, in PKCS#8, PKCS#1 or SEC1 format.
 ///
 /// # Errors
-/// If the file cannot be read, is damaged, or holds no key without a passphrase.
+///
+/// Fails if the file is unreadable or corrupt, contains no private key, or is protected by a passphrase.
 pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
     let text = read(path)?;
     if text.windows(9).any(|word| word == b"ENCRYPTED") {
@@ -43,7 +45,7 @@ pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
     })
 }
 
-/// Reads the certificates in all files of a directory. Other files in it are skipped.
+/// Reads the certificates from all files in a directory. Files without certificates are ignored.
 pub(super) fn certificates_of_directory(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let unreadable = |source| Error::Read { path: path.to_owned(), source };
     let mut files = Vec::new();
@@ -66,9 +68,10 @@ fn certificates_in(path: &Path, text: &[u8]) -> Result<Vec<CertificateDer<'stati
     CertificateDer::pem_slice_iter(text).collect::<Result<_, _>>().map_err(|error| damaged(path, &error))
 }
 
-/// Reads a file. The parser recognizes a block only at the beginning of a line, so whatever is before it is removed.
+/// Reads a file, removes any byte order mark and trims each line. Trimming is needed because the parser recognizes a
+/// PEM block only at the start of a line.
 fn read(path: &Path) -> Result<Vec<u8>, Error> {
-    let text = read_file(path, LONGEST).map_err(|source| Error::Read { path: path.to_owned(), source })?;
+    let text = read_file(path, MAX_FILE_BYTES).map_err(|source| Error::Read { path: path.to_owned(), source })?;
     let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&text);
     let lines: Vec<&[u8]> = text.split(|byte| matches!(byte, b'\n' | b'\r')).map(<[u8]>::trim_ascii).collect();
     Ok(lines.join(&b'\n'))
@@ -104,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_read_as_people_save_them() {
+    fn bom_crlf_indentation_and_extra_text_are_tolerated() {
         let ((first, key), (second, _)) = (certificate(), certificate());
         let windows = format!("\u{feff}{first}").replace('\n', "\r\n");
         assert_eq!(certificates(file(windows.as_bytes()).path()).unwrap().len(), 1);

@@ -1,4 +1,5 @@
-//! Signs certificates with any key that rustls can load. `rcgen` itself reads only PKCS#8.
+//! Lets `rcgen` sign certificates with any private key that rustls can load. On its own, `rcgen` reads only PKCS#8
+//! keys.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use rustls::SignatureScheme;
 use rustls::crypto::ring;
 use rustls::pki_types::PrivateKeyDer;
 
-/// Algorithms by which an authority may sign.
+/// The signature algorithms that a CA key may use.
 const ALGORITHMS: [(SignatureScheme, &SignatureAlgorithm); 4] = [
     (SignatureScheme::ECDSA_NISTP256_SHA256, &PKCS_ECDSA_P256_SHA256),
     (SignatureScheme::ECDSA_NISTP384_SHA384, &PKCS_ECDSA_P384_SHA384),
@@ -24,15 +25,16 @@ pub struct Signer {
     key: Arc<dyn rustls::sign::SigningKey>,
     scheme: SignatureScheme,
     algorithm: &'static SignatureAlgorithm,
-    /// Public key with its algorithm, in DER format.
+    /// The public key as a DER-encoded `SubjectPublicKeyInfo`.
     public_key: Vec<u8>,
 }
 
 impl Signer {
-    /// Loads a key.
+    /// Creates a signer from a private key.
     ///
     /// # Errors
-    /// If the key is damaged, or its algorithm is not supported.
+    ///
+    /// Fails if the key is corrupt or uses an unsupported algorithm.
     pub fn new(key: PrivateKeyDer<'static>) -> Result<Self, String> {
         let key = ring::default_provider().key_provider.load_private_key(key);
         Self::of(key.map_err(|error| format!("the key cannot be used: {error}"))?)
@@ -45,7 +47,7 @@ impl Signer {
         Ok(Self { key, scheme, algorithm, public_key })
     }
 
-    /// Returns the public key with its algorithm, in DER format.
+    /// Returns the public key as a DER-encoded `SubjectPublicKeyInfo`.
     #[must_use]
     pub fn public_key(&self) -> &[u8] {
         &self.public_key
@@ -57,7 +59,8 @@ impl PublicKeyData for Signer {
         self.public_key.clone()
     }
 
-    /// Of an authority, only the key with its algorithm is used.
+    /// Returns the whole `SubjectPublicKeyInfo` instead of the raw key. For an issuer, `rcgen` needs the key only in
+    /// this form.
     fn der_bytes(&self) -> &[u8] {
         &self.public_key
     }

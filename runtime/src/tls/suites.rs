@@ -1,4 +1,4 @@
-//! The setting `tls_cipher_suites`.
+//! Parses and applies the `tls_cipher_suites` setting.
 
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::{CipherSuite, SupportedCipherSuite};
@@ -11,12 +11,13 @@ impl CipherSuites {
     /// Parses a comma-separated list of IANA names. Also returns the names of obsolete suites, which are skipped.
     ///
     /// # Errors
-    /// If a name is unknown, or the list has only obsolete suites.
+    ///
+    /// Fails if a name is unknown, or if the list contains only obsolete suites.
     pub fn parse(list: &str) -> Result<(Self, Vec<&str>), String> {
         let supported = || ring::ALL_CIPHER_SUITES.iter().map(name_of).collect::<Vec<_>>().join(", ");
         let (mut suites, mut obsolete) = (Vec::new(), Vec::new());
         for given in list.split(',').map(str::trim).filter(|name| !name.is_empty()) {
-            // Go also accepts the ChaCha20 suites without their hash.
+            // Go also accepts the names of the ChaCha20 suites without the `_SHA256` suffix.
             let name = given.to_ascii_uppercase().replace("POLY1305_SHA256", "POLY1305");
             let is_named =
                 |suite: &&SupportedCipherSuite| name_of(suite).replace("POLY1305_SHA256", "POLY1305") == name;
@@ -32,8 +33,8 @@ impl CipherSuites {
         Ok((Self(suites), obsolete))
     }
 
-    /// Returns a provider with these suites. As in Consul, a list that names only suites of TLS 1.2 does not restrict
-    /// TLS 1.3.
+    /// Returns a crypto provider that is restricted to these suites. As in Consul, a list of only TLS 1.2 suites does
+    /// not restrict TLS 1.3.
     pub(super) fn provider(&self) -> CryptoProvider {
         let mut provider = ring::default_provider();
         let is_listed = |suite: &SupportedCipherSuite| self.0.contains(&suite.suite());
@@ -48,7 +49,7 @@ fn name_of(suite: &SupportedCipherSuite) -> String {
     suite.suite().as_str().unwrap_or_default().replace("TLS13_", "TLS_")
 }
 
-/// Returns whether a name stands for a suite without forward secrecy or without authenticated encryption.
+/// Returns whether `name` refers to a suite that lacks forward secrecy or authenticated encryption.
 fn is_obsolete(name: &str) -> bool {
     name.starts_with("TLS_") && ["TLS_RSA_WITH_", "_CBC_", "_RC4_"].iter().any(|part| name.contains(part))
 }

@@ -1,4 +1,4 @@
-//! Handshakes between agents with certificates of several kinds.
+//! Tests TLS handshakes between agents with various kinds of certificates.
 
 use std::path::PathBuf;
 
@@ -14,7 +14,7 @@ use super::*;
 
 pub(crate) const SERVER: &str = "server.dc1.consul";
 
-/// Authority with a directory for its files.
+/// A test CA, with a temporary directory for its files.
 pub(crate) struct Authority {
     directory: tempfile::TempDir,
     issuer: CertifiedIssuer<'static, KeyPair>,
@@ -23,7 +23,7 @@ pub(crate) struct Authority {
 impl Authority {
     pub(crate) fn new() -> Self {
         let mut params = CertificateParams::default();
-        // Authorities of one name could not be told apart.
+        // Each CA gets a unique name, because verification looks up issuers by name.
         params.distinguished_name.push(DnType::CommonName, format!("authority {}", crate::random_seed()));
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
@@ -36,19 +36,20 @@ impl Authority {
         Some(self.directory.path().join(name))
     }
 
-    /// Signs a certificate, and returns the files of its owner.
+    /// Issues a certificate for `name`. The certificate expires at the start of `last_year`. Returns the paths of the
+    /// certificate, the key and the CA certificate.
     pub(crate) fn sign(&self, name: &str, last_year: i32) -> Files {
         self.sign_between(name, 1975, last_year)
     }
 
-    /// Signs a certificate that is valid from the beginning of one year to that of another.
+    /// Issues a certificate that is valid from the start of `first_year` to the start of `last_year`.
     fn sign_between(&self, name: &str, first_year: i32, last_year: i32) -> Files {
         self.sign_with(name, |params| {
             (params.not_before, params.not_after) = (date_time_ymd(first_year, 1, 1), date_time_ymd(last_year, 1, 1));
         })
     }
 
-    /// Signs a certificate with other parameters.
+    /// Issues a certificate after applying `change` to the default parameters.
     fn sign_with(&self, name: &str, change: impl FnOnce(&mut CertificateParams)) -> Files {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new([name.to_owned()]).unwrap();
@@ -67,14 +68,16 @@ impl Authority {
     }
 }
 
-/// Returns the TLS of an agent that verifies servers. Without `verify_incoming`, it also accepts plain text.
+/// Returns the TLS configuration of an agent that verifies server names. Without `verify_incoming`, the agent also
+/// accepts plaintext connections.
 pub(crate) fn agent(files: &Files, verify_incoming: bool) -> PeerTls {
     let policy =
         Policy { verify_incoming, verify_outgoing: true, verify_server_hostname: true, server_name: SERVER.to_owned() };
     PeerTls::new(policy, &Material::load(files).unwrap()).unwrap()
 }
 
-/// Connects two agents, and returns what the receiver knows of the sender, or both errors.
+/// Connects two agents. On success, returns the sender's identity as the receiver sees it. On failure, returns the
+/// errors of both sides.
 async fn connect(from: &PeerTls, to: &PeerTls, proof: Proof) -> Result<PeerIdentity, [String; 2]> {
     let (ours, theirs) = tokio::io::duplex(1 << 16);
     let (connector, name) = from.connector([127, 0, 0, 1].into(), &proof).unwrap();
@@ -82,7 +85,8 @@ async fn connect(from: &PeerTls, to: &PeerTls, proof: Proof) -> Result<PeerIdent
         let mut stream = connector.connect(name, ours).await?;
         stream.write_all(b"x").await?;
         stream.flush().await?;
-        // The other side refuses a certificate only after this one has finished.
+        // The receiver rejects a client certificate only after the sender's handshake has completed, so read to get the
+        // alert.
         stream.read(&mut [0]).await.map(drop)
     };
     let receive = async {
@@ -96,7 +100,7 @@ async fn connect(from: &PeerTls, to: &PeerTls, proof: Proof) -> Result<PeerIdent
 }
 
 #[tokio::test]
-async fn certificates_prove_servers_and_agents() {
+async fn certificate_name_determines_the_peer_identity() {
     let authority = Authority::new();
     let server = agent(&authority.sign(SERVER, 4000), true);
     let client = agent(&authority.sign("client.dc1.consul", 4000), true);
@@ -112,7 +116,7 @@ async fn certificates_prove_servers_and_agents() {
 }
 
 #[tokio::test]
-async fn foreign_and_expired_certificates_are_refused_on_both_sides() {
+async fn untrusted_and_expired_certificates_are_rejected_on_both_sides() {
     let (authority, other) = (Authority::new(), Authority::new());
     let server = agent(&authority.sign(SERVER, 4000), true);
     let foreign = agent(&Files { ca_file: authority.path("ca.pem"), ..other.sign(SERVER, 4000) }, true);
@@ -128,7 +132,7 @@ async fn foreign_and_expired_certificates_are_refused_on_both_sides() {
 }
 
 #[tokio::test]
-async fn certificate_of_the_future_is_not_called_expired() {
+async fn not_yet_valid_certificate_is_not_reported_as_expired() {
     let authority = Authority::new();
     let (server, early) = (authority.sign(SERVER, 4000), authority.sign_between(SERVER, 3000, 4001));
     let why = "the certificate is not valid yet: check the clocks on both machines";
@@ -141,7 +145,7 @@ async fn certificate_of_the_future_is_not_called_expired() {
 }
 
 #[tokio::test]
-async fn replaced_certificates_count_for_new_connections() {
+async fn replaced_certificates_apply_to_new_connections() {
     let (old, new) = (Authority::new(), Authority::new());
     let (first, second) = (agent(&old.sign(SERVER, 4000), true), agent(&new.sign(SERVER, 4000), true));
     assert!(connect(&first, &second, Proof::Server).await.is_err());
@@ -165,19 +169,19 @@ fn an_expired_certificate_is_a_warning_and_a_wrong_key_an_error() {
 }
 
 #[test]
-fn keys_may_be_in_the_format_of_elliptic_curves() {
+fn sec1_private_key_is_accepted() {
     let authority = Authority::new();
     let files = authority.sign("a", 4000);
     let file = files.key_file.clone().unwrap();
     let key = private_key(&file).unwrap();
-    // The older format is the end of the newer one.
+    // The SEC1 encoding is the last 109 bytes of the PKCS#8 encoding.
     let older = STANDARD.encode(&key.secret_der()[key.secret_der().len() - 109..]);
     std::fs::write(&file, format!("-----BEGIN EC PRIVATE KEY-----\n{older}\n-----END EC PRIVATE KEY-----\n")).unwrap();
     assert!(Material::load(&files).is_ok());
 }
 
 #[tokio::test]
-async fn usage_any_is_for_servers_and_clients() {
+async fn any_extended_key_usage_is_valid_for_servers_and_clients() {
     let authority = Authority::new();
     let with_usage =
         |usage| agent(&authority.sign_with(SERVER, |params| params.extended_key_usages = vec![usage]), true);
@@ -194,7 +198,7 @@ async fn usage_any_is_for_servers_and_clients() {
 }
 
 #[tokio::test]
-async fn trusted_certificates_may_be_shown_by_their_owners() {
+async fn trusted_self_signed_certificate_is_accepted_from_a_peer() {
     let directory = tempfile::tempdir().unwrap();
     for (number, is_ca) in
         [IsCa::NoCa, IsCa::ExplicitNoCa, IsCa::Ca(BasicConstraints::Unconstrained)].into_iter().enumerate()
@@ -212,12 +216,13 @@ async fn trusted_certificates_may_be_shown_by_their_owners() {
         };
         let both = agent(&files(&own), true);
         assert_eq!(connect(&both, &both, Proof::Server).await, Ok(PeerIdentity::Server), "{number}");
-        let stranger = agent(&files(&Authority::new().sign(SERVER, 4000).cert_file.unwrap()), true);
-        assert!(connect(&both, &stranger, Proof::Agent).await.is_err(), "{number}: nobody else trusts it");
+        let untrusting = agent(&files(&Authority::new().sign(SERVER, 4000).cert_file.unwrap()), true);
+        assert!(connect(&both, &untrusting, Proof::Agent).await.is_err(), "{number}: nobody else trusts it");
     }
 }
 
-/// Certificate of X.509 version 1 for "old tool", as `openssl x509 -req` makes it without extensions.
+/// An X.509 version 1 certificate for `CN=old tool`. `openssl x509 -req` creates such certificates when no extensions
+/// are given.
 const VERSION_1: &str = "\
 MIIBIjCByQIUCIqBmTyLnE9uzpzT+NTXX9lwaNYwCgYIKoZIzj0EAwIwEzERMA8GA1UEAwwIb2xkIHRvb2wwIBcNMjYxMjI0MjA0\
 MTQ5WhgPMzAyNjA0MjYyMDQxNDlaMBMxETAPBgNVBAMMCG9sZCB0b29sMFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAEkwjjs7T1\
@@ -225,7 +230,7 @@ Ky5yWPTkBn8DMoeoUBh5YmqtFq2M5XRFtz0ptHyFgcIoqLSII4bRLz/oxLSPqUxo3D3z6mk/2L56QDAK
 AiAOpoaURJ3fOXGQf+OaO0ANX1pr2ShP7N8kGx1cRjaOzgIhAKhyWpPP02Jhe7cw/PAHGpshfrdi/st91CjnZFxKQ2Ch";
 
 #[tokio::test]
-async fn certificates_that_cannot_be_their_owners_are_refused_by_name() {
+async fn ca_and_version_1_certificates_are_rejected_with_their_subject() {
     let authority = Authority::new();
     let server = agent(&authority.sign(SERVER, 4000), true);
     let of_an_authority = authority.sign_with(SERVER, |params| {
@@ -253,8 +258,9 @@ async fn certificates_that_cannot_be_their_owners_are_refused_by_name() {
     assert!(Material::load(&files).unwrap_err().to_string().contains(why));
 }
 
-/// Returns a client agent whose certificate the holder of `issuer`'s files has issued `age` ago, valid for an hour. The
-/// certificate has a server's name, as if the rules for names had failed.
+/// Returns the TLS configuration of a client agent that uses `auto_encrypt`. Its certificate comes from `issuer` and is
+/// valid for one hour. `age` is the time since the certificate was issued. The certificate contains the server name, as
+/// if the issuer had failed to validate the requested names.
 fn certified_by(issuer: &Files, age: std::time::Duration) -> PeerTls {
     let mut names = lictor_core::auto_encrypt::Names::default();
     names.dns.push(SERVER.to_owned());

@@ -1,7 +1,7 @@
-//! Certificates that the library refuses, although users of Go's programs have them: which are accepted all the same, and what is said of the
-//! others.
+//! Handles certificates that Go programs accept but rustls rejects. This module accepts some of these certificates. For
+//! the others, it returns an error that explains the remedy.
 //!
-//! The library verifies each chain, and nothing here does.
+//! Chain verification itself is always left to rustls and `webpki`.
 
 use std::sync::Arc;
 
@@ -14,10 +14,10 @@ use webpki::{ExtendedKeyUsageValidator, KeyPurposeId, KeyPurposeIdIter, KeyUsage
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer as _;
 
-/// Usage "any", which includes all others (RFC 5280, section 4.2.1.12).
+/// The `anyExtendedKeyUsage` OID, which permits every usage (RFC 5280, section 4.2.1.12).
 const ANY_USAGE: KeyPurposeId<'_> = KeyPurposeId::new(&[0x55, 0x1d, 0x25, 0x00]);
 
-/// Purpose for which a certificate is shown.
+/// The TLS role in which a certificate is presented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     Server,
@@ -25,7 +25,8 @@ pub(super) enum Purpose {
 }
 
 impl Purpose {
-    /// Returns the usage that a certificate must have, unless it lists none.
+    /// Returns the extended key usage that this role requires. A certificate that lists no usages is valid for any
+    /// role.
     fn usage(self) -> KeyPurposeId<'static> {
         match self {
             Self::Server => KeyPurposeId::new(&[0x2b, 6, 1, 5, 5, 7, 3, 1]),
@@ -53,7 +54,7 @@ impl ExtendedKeyUsageValidator for Purpose {
     }
 }
 
-/// Trusted certificates.
+/// The trusted root certificates, and the crypto provider for verifying chains against them.
 #[derive(Clone, Debug)]
 pub(super) struct Trust {
     pub(super) roots: Arc<RootCertStore>,
@@ -61,7 +62,7 @@ pub(super) struct Trust {
 }
 
 impl Trust {
-    /// Verifies that a trusted authority has signed a certificate for accepting connections, whatever its names.
+    /// Verifies that a TLS server certificate chains to a trusted CA, without checking its names.
     pub(super) fn verify_issuer(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -72,12 +73,13 @@ impl Trust {
             let algorithms = self.provider.signature_verification_algorithms.all;
             verify_server_cert_signed_by_trust_anchor(&certificate, &self.roots, intermediates, now, algorithms)
         });
-        verified.or_else(|error| self.judge_again(error, Purpose::Server, (end_entity, intermediates), now))
+        verified.or_else(|error| self.recheck(error, Purpose::Server, (end_entity, intermediates), now))
     }
 
-    /// Judges a certificate that the library has refused. It is accepted if it has the usage "any", or is one of those that are trusted, as
-    /// `openssl req -x509` makes them.
-    pub(super) fn judge_again(
+    /// Rechecks a certificate that rustls rejected with `error`, and accepts the certificate in two cases. Either the
+    /// certificate is valid once `anyExtendedKeyUsage` is allowed, or the certificate is itself a trusted root. An
+    /// example of the second case is a self-signed certificate from `openssl req -x509`.
+    pub(super) fn recheck(
         &self,
         error: rustls::Error,
         purpose: Purpose,
@@ -95,7 +97,7 @@ impl Trust {
                     parsed.verify_for_usage(algorithms, roots, intermediates, now, purpose, None, None).is_ok()
                 })
             }
-            // The library has found its dates valid before it says this.
+            // rustls checks the validity period before it returns either of these errors.
             rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => self.is_trusted_itself(end_entity),
             error if reason(error) == Some(&webpki::Error::CaUsedAsEndEntity) => self.is_trusted_itself(end_entity),
             _ => false,
@@ -113,12 +115,13 @@ impl Trust {
     }
 }
 
-/// Description of a certificate that cannot be its owner's, with what to do.
+/// An error that explains why a certificate cannot be used as an end-entity certificate, and how to replace it.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Unusable(String);
 
-/// Names the certificate in an error, where its owner has to make another one.
+/// Adds the certificate's subject and a remedy to `error`, if the error means that the certificate must be replaced.
+/// Other errors are returned unchanged.
 fn named(error: rustls::Error, certificate: &CertificateDer<'_>) -> rustls::Error {
     match unusable(&error, certificate) {
         Some(why) => CertificateError::Other(OtherError(Arc::new(Unusable(why)))).into(),
@@ -126,7 +129,8 @@ fn named(error: rustls::Error, certificate: &CertificateDer<'_>) -> rustls::Erro
     }
 }
 
-/// Describes a certificate that cannot be its owner's, whoever has signed it; returns `None` if the error has another reason.
+/// Explains why a certificate cannot be used as an end-entity certificate, regardless of its issuer. Returns `None` if
+/// `error` has a different cause.
 pub(super) fn unusable(error: &rustls::Error, certificate: &CertificateDer<'_>) -> Option<String> {
     let why = match reason(error)? {
         webpki::Error::UnsupportedCertVersion => "uses X.509 version 1, which cannot specify a key usage",
@@ -140,7 +144,7 @@ pub(super) fn unusable(error: &rustls::Error, certificate: &CertificateDer<'_>) 
     ))
 }
 
-/// Returns whether a certificate says that its owner has signed it.
+/// Returns whether a certificate's subject and issuer are equal. Does not verify the signature.
 pub(super) fn is_self_signed(certificate: &CertificateDer<'_>) -> bool {
     parsed(certificate).is_some_and(|parsed| parsed.subject() == parsed.issuer())
 }
@@ -149,7 +153,7 @@ fn parsed<'c>(certificate: &'c CertificateDer<'_>) -> Option<X509Certificate<'c>
     X509Certificate::from_der(certificate).ok().map(|(_, parsed)| parsed)
 }
 
-/// Returns the library's reason, if the error has it.
+/// Returns the `webpki` error wrapped in `error`, if there is one.
 fn reason(error: &rustls::Error) -> Option<&webpki::Error> {
     match error {
         rustls::Error::InvalidCertificate(CertificateError::Other(other)) => other.0.downcast_ref(),
@@ -157,7 +161,7 @@ fn reason(error: &rustls::Error) -> Option<&webpki::Error> {
     }
 }
 
-/// Returns the description in an error of [`Trust::judge_again`].
+/// Returns the explanation that `Trust::recheck` attached to `error`, if any.
 pub(super) fn description(error: &CertificateError) -> Option<String> {
     let CertificateError::Other(other) = error else { return None };
     other.0.downcast_ref::<Unusable>().map(ToString::to_string)

@@ -1,4 +1,4 @@
-//! Verification of servers and clients, other than the library's own.
+//! Custom certificate verifiers, which `Material` and `PeerTls` use in place of the rustls defaults.
 
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use super::endorsement;
 use super::trust::{Purpose, Trust};
 
-/// Verifier that accepts any certificate, even one that cannot be parsed: where the owner is not verified, neither is
-/// the signature.
+/// A verifier that accepts any certificate, even an unparsable one. The verifier does not check the handshake signature
+/// either, because that signature proves nothing without a verified certificate.
 #[derive(Debug)]
 pub(super) struct AcceptAny(CryptoProvider);
 
@@ -59,10 +59,11 @@ impl ServerCertVerifier for AcceptAny {
     }
 }
 
-/// Verifier of servers by their name. It accepts some certificates more than the library ([`Trust::judge_again`]).
+/// A server verifier that checks the name in the certificate. It also accepts the certificates that `Trust::recheck`
+/// allows.
 #[derive(Debug)]
 pub(super) struct ByName {
-    pub(super) usual: Arc<WebPkiServerVerifier>,
+    pub(super) standard: Arc<WebPkiServerVerifier>,
     pub(super) trust: Trust,
 }
 
@@ -75,9 +76,9 @@ impl ServerCertVerifier for ByName {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let verified = self.usual.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
+        let verified = self.standard.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
         let Err(error) = verified else { return verified };
-        self.trust.judge_again(error, Purpose::Server, (end_entity, intermediates), now)?;
+        self.trust.recheck(error, Purpose::Server, (end_entity, intermediates), now)?;
         verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
         Ok(ServerCertVerified::assertion())
     }
@@ -88,7 +89,7 @@ impl ServerCertVerifier for ByName {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.usual.verify_tls12_signature(message, cert, dss)
+        self.standard.verify_tls12_signature(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -97,20 +98,21 @@ impl ServerCertVerifier for ByName {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.usual.verify_tls13_signature(message, cert, dss)
+        self.standard.verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.usual.supported_verify_schemes()
+        self.standard.supported_verify_schemes()
     }
 }
 
-/// Verifier that requires a certificate of a trusted authority, whatever name is in it: agents have no host names that
-/// others know.
+/// A server verifier that requires a trusted CA but ignores the name in the certificate, because agents do not know
+/// each other's host names.
 #[derive(Debug)]
 pub(super) struct AnyName {
     pub(super) trust: Trust,
-    /// The name of the servers whose `auto_encrypt` certificates are accepted.
+    /// The name of the servers that may endorse `auto_encrypt` certificates. Such a certificate is accepted only with
+    /// their endorsement.
     pub(super) endorser: ServerName<'static>,
 }
 
@@ -154,26 +156,28 @@ impl ServerCertVerifier for AnyName {
     }
 }
 
-/// Verifier of clients. It accepts some certificates more than the library ([`Trust::judge_again`]).
+/// A client certificate verifier that extends the standard verifier. It also accepts the certificates that
+/// `Trust::recheck` allows.
 #[derive(Debug)]
 pub(super) struct Clients {
-    pub(super) usual: Arc<dyn ClientCertVerifier>,
+    pub(super) standard: Arc<dyn ClientCertVerifier>,
     pub(super) trust: Trust,
-    /// The name of the servers whose `auto_encrypt` certificates are accepted; `None` for HTTPS, which accepts none.
+    /// The name of the servers that may endorse `auto_encrypt` certificates. `None` for HTTPS, which does not accept
+    /// such certificates.
     pub(super) endorser: Option<ServerName<'static>>,
 }
 
 impl ClientCertVerifier for Clients {
     fn offer_client_auth(&self) -> bool {
-        self.usual.offer_client_auth()
+        self.standard.offer_client_auth()
     }
 
     fn client_auth_mandatory(&self) -> bool {
-        self.usual.client_auth_mandatory()
+        self.standard.client_auth_mandatory()
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.usual.root_hint_subjects()
+        self.standard.root_hint_subjects()
     }
 
     fn verify_client_cert(
@@ -186,8 +190,8 @@ impl ClientCertVerifier for Clients {
             endorsement::verify(&self.trust, endorser, (end_entity, intermediates), now)?;
             return Ok(ClientCertVerified::assertion());
         }
-        self.usual.verify_client_cert(end_entity, intermediates, now).or_else(|error| {
-            self.trust.judge_again(error, Purpose::Client, (end_entity, intermediates), now)?;
+        self.standard.verify_client_cert(end_entity, intermediates, now).or_else(|error| {
+            self.trust.recheck(error, Purpose::Client, (end_entity, intermediates), now)?;
             Ok(ClientCertVerified::assertion())
         })
     }
@@ -198,7 +202,7 @@ impl ClientCertVerifier for Clients {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.usual.verify_tls12_signature(message, cert, dss)
+        self.standard.verify_tls12_signature(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -207,10 +211,10 @@ impl ClientCertVerifier for Clients {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.usual.verify_tls13_signature(message, cert, dss)
+        self.standard.verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.usual.supported_verify_schemes()
+        self.standard.supported_verify_schemes()
     }
 }

@@ -1,4 +1,4 @@
-//! Remote execution on a real agent with a real disk.
+//! Tests remote execution on an agent that uses a real disk.
 
 use std::path::Path;
 
@@ -10,16 +10,16 @@ use lictor_core::exec::layout::{self, CommandSpec, JobPath, Spec};
 use lictor_core::time::Duration;
 use lictor_runtime::Handle;
 
-use crate::harness::{Cluster, eventually, get, soon};
+use crate::harness::{Cluster, eventually, get, with_timeout};
 
 async fn ask(handle: &Handle, request: impl Into<Request>) -> Option<Response> {
-    soon("a call is answered", handle.call(Call::new(request))).await.ok()
+    with_timeout("a call is answered", handle.call(Call::new(request))).await.ok()
 }
 
-/// Starts a job as the coordinator does, up to the event.
+/// Starts a job as the coordinator would: creates a session, writes the job and fires the event.
 async fn run(handle: &Handle, line: &str) -> JobPath {
     let wanted = NewSession { behavior: "delete".to_owned(), ..NewSession::default() };
-    // Sessions need the agent's node in the catalog, which takes a leader.
+    // Retry, because a session needs the agent's node in the catalog, and registering the node needs a leader.
     let id = eventually("there is a session", || async {
         match ask(handle, session::Request::Create(wanted.clone())).await? {
             Response::SessionCreated(id) => Some(id),
@@ -37,7 +37,7 @@ async fn run(handle: &Handle, line: &str) -> JobPath {
     job_path
 }
 
-/// Waits for a job's end. Returns its exit code and output.
+/// Waits for a job to finish on `node`, and returns its exit code and output.
 async fn outcome(handle: &Handle, job_path: &JobPath, node: &str) -> (String, Vec<u8>) {
     let key = String::from_utf8(job_path.exit(node).to_vec()).unwrap();
     let exit = eventually("the job has ended", || get(handle, &key, Consistency::Default)).await;
@@ -57,7 +57,7 @@ async fn lines(file: &Path, count: usize) -> Vec<String> {
     .await
 }
 
-/// Returns whether a process exists and has not ended.
+/// Returns whether the process with this ID exists and is not a zombie.
 fn lives(number: &str) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{number}/stat")).unwrap_or_default();
     let state = stat.rsplit(')').next().and_then(|fields| fields.split_whitespace().next());
@@ -69,7 +69,7 @@ async fn gone(number: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn job_output_arrives_and_session_end_kills_job() {
+async fn job_returns_its_output_and_is_killed_when_its_session_ends() {
     let cluster = Cluster::start_tuned(1, |config| config.exec.enabled = true).await;
     let (handle, node) = (cluster.handle(0), "node-n1");
     let job_path = run(&handle, "yes | head -c 300000; exit 3").await;
@@ -88,11 +88,11 @@ async fn job_output_arrives_and_session_end_kills_job() {
     for number in &numbers {
         gone(number).await;
     }
-    soon("the server stops", async { drop(cluster) }).await;
+    with_timeout("the server stops", async { drop(cluster) }).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn job_ends_with_agent_and_is_not_rerun() {
+async fn job_is_killed_at_shutdown_and_not_rerun() {
     let mut cluster = Cluster::start_tuned(1, |config| config.exec.enabled = true).await;
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("numbers");
@@ -104,7 +104,7 @@ async fn job_ends_with_agent_and_is_not_rerun() {
     let handle = cluster.handle(0);
     let second = run(&handle, "echo fine").await;
     assert_eq!(outcome(&handle, &second, "node-n1").await, ("0".to_owned(), b"fine\n".to_vec()));
-    // The event is fired once more.
+    // Firing the first job's event again must not rerun the job.
     let event = Event { name: layout::EVENT.to_owned(), payload: first.event_payload(), ..Event::default() };
     assert!(matches!(ask(&handle, event::Request::Fire(event)).await, Some(Response::Fired(_))));
     let third = run(&handle, "echo fine").await;

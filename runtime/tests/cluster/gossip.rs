@@ -1,10 +1,10 @@
-//! Agents that find each other by gossip, over real datagrams and streams.
+//! Tests gossip membership over real UDP and TCP sockets.
 
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use crate::harness::{Cluster, TIMEOUT, config, eventually, soon};
+use crate::harness::{Cluster, TIMEOUT, config, eventually, with_timeout};
 use lictor_core::api::agent::{Member, MemberStatus, Request};
 use lictor_core::api::{Call, Error, Response};
 use lictor_core::config::Config;
@@ -14,20 +14,20 @@ use lictor_runtime::{DataDir, GossipSockets, Handle, Options, Runtime, Storage};
 
 async fn join(handle: &Handle, addresses: &[SocketAddr]) -> Result<usize, Error> {
     let addresses = addresses.iter().map(SocketAddr::to_string).collect();
-    match soon("joining is answered", handle.call(Call::new(Request::Join { addresses, wan: false }))).await? {
+    match with_timeout("joining is answered", handle.call(Call::new(Request::Join { addresses, wan: false }))).await? {
         Response::Joined(count) => Ok(count),
         other => panic!("unexpected: {other:?}"),
     }
 }
 
 async fn pool(handle: &Handle) -> Vec<Member> {
-    match soon("the members are told", handle.call(Call::new(Request::Members { wan: false }))).await {
+    match with_timeout("the members are told", handle.call(Call::new(Request::Members { wan: false }))).await {
         Ok(Response::Members(members)) => members,
         other => panic!("unexpected: {other:?}"),
     }
 }
 
-/// Waits until an agent sees `count` members with this status, and `of` members in all.
+/// Waits until an agent sees `count` members with the given `status`. `of` is the expected total number of members.
 async fn sees(handle: &Handle, status: MemberStatus, count: usize, of: usize) {
     eventually("the members are as they should be", || async {
         let members = pool(handle).await;
@@ -36,7 +36,7 @@ async fn sees(handle: &Handle, status: MemberStatus, count: usize, of: usize) {
     .await;
 }
 
-/// Joins three servers into one pool.
+/// Joins the cluster's three servers into one gossip pool, and waits until they all see each other.
 async fn joined(cluster: &Cluster) {
     let addresses = [1, 2].map(|n| cluster.gossip_address(n));
     assert_eq!(join(&cluster.handle(0), &addresses).await, Ok(2));
@@ -45,7 +45,7 @@ async fn joined(cluster: &Cluster) {
     }
 }
 
-/// Detects failed agents sooner than in production.
+/// Makes failure detection faster than in production.
 fn quick(config: &mut Config) {
     config.gossip.options.probe_interval = Duration::from_millis(200);
     config.gossip.options.probe_timeout = Duration::from_millis(90);
@@ -60,7 +60,7 @@ async fn pool_detects_joined_failed_and_left_members() {
     for n in cluster.up() {
         sees(&cluster.handle(n), MemberStatus::Failed, 1, 3).await;
     }
-    // It returns with another port, and is still the same member.
+    // The server restarts with a different gossip port, but must be recognized as the same member.
     cluster.restart(follower).await;
     let others = cluster.up().into_iter().filter(|n| *n != follower).collect::<Vec<_>>();
     let address = cluster.gossip_address(others[0]);
@@ -71,8 +71,8 @@ async fn pool_detects_joined_failed_and_left_members() {
 
     let leaving = cluster.follower().await;
     let (handle, ended) = (cluster.handle(leaving), cluster.ended(leaving));
-    soon("leaving is answered", handle.call(Call::new(Request::Leave))).await.unwrap();
-    assert_eq!(soon("the agent is to be stopped", ended).await, Notice::Left);
+    with_timeout("leaving is answered", handle.call(Call::new(Request::Leave))).await.unwrap();
+    assert_eq!(with_timeout("the agent is to be stopped", ended).await, Notice::Left);
     cluster.stop(leaving).await;
     for n in cluster.up() {
         sees(&cluster.handle(n), MemberStatus::Left, 1, 3).await;
@@ -80,7 +80,7 @@ async fn pool_detects_joined_failed_and_left_members() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn invalid_packets_and_unreachable_addresses_do_no_harm() {
+async fn invalid_packets_and_unreachable_addresses_are_tolerated() {
     let cluster = Cluster::start(3).await;
     let free = GossipSockets::bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let nobody = free.address().unwrap();

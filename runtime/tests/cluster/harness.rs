@@ -1,4 +1,4 @@
-//! Clusters of real agents in this process, with real sockets, real disks, and a deadline for everything.
+//! The test harness: runs clusters of agents in this process with real sockets and disks. Every wait has a deadline.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -17,26 +17,29 @@ use lictor_core::io::Notice;
 use lictor_core::raft::{self, Configuration};
 use lictor_runtime::{DataDir, GossipSockets, Handle, Options, Quota, Runtime, StartError, Storage};
 
-/// Longest wait for anything.
+/// The timeout for every wait in these tests.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Changes to the configuration of a test's servers.
+/// A function that adjusts the configuration of a test's servers.
 pub(crate) type Tune = fn(&mut Config);
 
-/// Servers that bootstrapped a cluster together, and others that joined later. Some of them may be down.
+/// A test cluster, consisting of the servers that bootstrapped it and any that were added later. Servers may be
+/// stopped.
 pub(crate) struct Cluster {
     root: tempfile::TempDir,
     addresses: Vec<SocketAddr>,
     initial_members: Configuration,
     tune: Tune,
-    /// The number of starts. Each has a seed of its own, as in life: with the same, a server draws the same IDs again.
+    /// The number of times that a server has been started. This count is the seed for the next start. As in production,
+    /// each start needs a new seed, or a restarted server would generate the same IDs again.
     starts: AtomicU64,
     servers: Vec<Option<Runtime>>,
     pub(crate) quotas: Vec<Quota>,
 }
 
 impl Drop for Cluster {
-    /// Waits until all servers have stopped: one whose directory is gone would end the process, and all tests with it.
+    /// Stops all servers before their directories are deleted. A running server that loses its directory would exit the
+    /// whole test process.
     fn drop(&mut self) {
         for server in self.servers.iter_mut().filter_map(Option::take) {
             tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(server.abort()));
@@ -45,12 +48,12 @@ impl Drop for Cluster {
 }
 
 impl Cluster {
-    /// Returns a cluster of `count` servers, all of which are up.
+    /// Starts a cluster of `count` servers.
     pub(crate) async fn start(count: usize) -> Self {
         Self::start_tuned(count, |_| {}).await
     }
 
-    /// Starts a cluster as [`start`](Self::start) does, with a changed configuration.
+    /// Like [`start`](Self::start), but applies `tune` to each server's configuration.
     pub(crate) async fn start_tuned(count: usize, tune: Tune) -> Self {
         let listeners: Vec<_> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
         let addresses: Vec<_> = listeners.iter().map(|listener| listener.local_addr().unwrap()).collect();
@@ -69,7 +72,8 @@ impl Cluster {
         cluster
     }
 
-    /// Starts one more server, on an empty disk, that no other server knows yet.
+    /// Starts an additional server with an empty disk and returns its index. The other servers do not know about it
+    /// yet.
     pub(crate) fn start_another(&mut self) -> usize {
         let (n, listener) = (self.addresses.len(), TcpListener::bind("127.0.0.1:0").unwrap());
         self.addresses.push(listener.local_addr().unwrap());
@@ -79,21 +83,21 @@ impl Cluster {
         n
     }
 
-    /// Starts a server that is down, on its old address and in its old directory.
+    /// Restarts a stopped server with its previous address and data directory.
     pub(crate) async fn restart(&mut self, n: usize) {
         let server = self.try_restart(n).await.unwrap();
         self.servers[n] = Some(server);
     }
 
-    /// Restarts a server as [`restart`](Self::restart) does, and returns the error if it refuses to start.
+    /// Like [`restart`](Self::restart), but returns the new runtime or the startup error.
     pub(crate) async fn try_restart(&self, n: usize) -> Result<Runtime, StartError> {
         let address = self.addresses[n];
-        // Another connection on this machine may use the same port for a moment.
+        // Retry, because another connection on this machine may be using the port temporarily.
         let bind = || async { TcpListener::bind(address).ok() };
         self.try_start(n, eventually("the old port is free again", bind).await)
     }
 
-    /// Starts a server that is down in its old directory, but on another port.
+    /// Restarts a stopped server with its previous data directory but a new port.
     pub(crate) fn restart_elsewhere(&mut self, n: usize) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         self.addresses[n] = listener.local_addr().unwrap();
@@ -126,17 +130,17 @@ impl Cluster {
         self.servers[n].as_ref().expect("the server is up").gossip_address()
     }
 
-    /// Waits until a server ends of its own accord.
+    /// Waits until a server asks to be stopped, and returns its final notice.
     pub(crate) fn ended(&self, n: usize) -> impl Future<Output = Notice> + use<> {
         self.servers[n].as_ref().expect("the server is up").ended()
     }
 
-    /// Returns a handle to call a running server.
+    /// Returns a handle for making calls to a running server.
     pub(crate) fn handle(&self, n: usize) -> Handle {
         self.servers[n].as_ref().expect("the server is up").handle()
     }
 
-    /// Kills a server.
+    /// Stops a server as if it had crashed.
     pub(crate) async fn kill(&mut self, n: usize) {
         self.servers[n].take().expect("the server is up").abort().await;
     }
@@ -146,12 +150,12 @@ impl Cluster {
         self.servers[n].take().expect("the server is up").shutdown().await;
     }
 
-    /// Returns the servers that are up.
+    /// Returns the indexes of the running servers.
     pub(crate) fn up(&self) -> Vec<usize> {
         (0..self.servers.len()).filter(|n| self.servers[*n].is_some()).collect()
     }
 
-    /// Returns the server that all running servers take for the leader, once they agree and it runs.
+    /// Waits until all running servers agree on a running leader, and returns its index.
     pub(crate) async fn leader(&self) -> usize {
         eventually("all servers agree on a leader that is up", || async {
             let mut agreed = None;
@@ -166,14 +170,14 @@ impl Cluster {
         .await
     }
 
-    /// Returns a server that is up and does not lead.
+    /// Returns the index of a running follower.
     pub(crate) async fn follower(&self) -> usize {
         let leader = self.leader().await;
         self.up().into_iter().find(|n| *n != leader).expect("a leader alone has no followers")
     }
 }
 
-/// Starts a server whose gossip has a port of its own.
+/// Starts a server, binding its gossip sockets to a free port.
 pub(crate) fn start(
     mut config: Config,
     storage: Storage,
@@ -195,12 +199,13 @@ pub(crate) fn start(
     })
 }
 
-/// Returns the ID of a cluster's server.
+/// Returns the node ID of the server with index `n`.
 pub(crate) fn id(n: usize) -> PeerId {
     PeerId::numbered(n as u64 + 1)
 }
 
-/// Returns a configuration with quick elections, for a machine that may be busy with other tests.
+/// Returns a server configuration with short election timeouts. The timeouts are still long enough for a busy test
+/// machine.
 pub(crate) fn config(id: PeerId, address: SocketAddr, members: Configuration) -> Config {
     Config {
         bootstrap: Some(members),
@@ -210,20 +215,20 @@ pub(crate) fn config(id: PeerId, address: SocketAddr, members: Configuration) ->
     }
 }
 
-/// Repeats a question until it has an answer.
+/// Polls `ask` until it returns `Some`. Panics after `TIMEOUT`.
 pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut() -> F) -> T {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(found) = ask().await {
             return found;
         }
-        assert!(Instant::now() < deadline, "it never came to pass that {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// Waits for something that must end on its own.
-pub(crate) async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
+/// Awaits `future`, and panics if it takes longer than `TIMEOUT`.
+pub(crate) async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(TIMEOUT, future).await {
         Ok(value) => value,
         Err(_) => panic!("it took too long: {what}"),
@@ -237,17 +242,17 @@ pub(crate) async fn leader_known_to(handle: &Handle) -> Option<SocketAddr> {
     }
 }
 
-pub(crate) async fn itself(handle: &Handle) -> AgentInfo {
+pub(crate) async fn agent_info(handle: &Handle) -> AgentInfo {
     match handle.call(Call::new(agent::Request::AgentInfo)).await {
-        Ok(Response::AgentInfo(itself)) => *itself,
+        Ok(Response::AgentInfo(agent_info)) => *agent_info,
         other => panic!("unexpected: {other:?}"),
     }
 }
 
-/// Sends a request to the cluster's leader, again and again while there is none.
+/// Sends an operator request, retrying while there is no leader.
 pub(crate) async fn operate(handle: &Handle, request: operator::Request) -> Response {
     eventually("the operator is answered", || async {
-        match soon("the operator is answered", handle.call(Call::new(request.clone()))).await {
+        match with_timeout("the operator is answered", handle.call(Call::new(request.clone()))).await {
             Ok(response) => Some(response),
             Err(Error::NoLeader | Error::LeaderUnreachable | Error::LeadershipLost) => None,
             Err(error) => panic!("{request:?}: {error}"),
@@ -256,7 +261,7 @@ pub(crate) async fn operate(handle: &Handle, request: operator::Request) -> Resp
     .await
 }
 
-/// Returns raft's members as the leader has them.
+/// Returns the servers in the leader's raft configuration.
 pub(crate) async fn members(handle: &Handle) -> Vec<RaftServer> {
     let request = operator::Request::RaftConfiguration { read: ReadOptions::default() };
     match operate(handle, request).await {
@@ -271,13 +276,13 @@ pub(crate) fn put_call(key: &str, value: impl Into<Vec<u8>>) -> Call {
 }
 
 pub(crate) async fn try_put(handle: &Handle, key: &str, value: &str) -> Result<(), Error> {
-    match soon("a put is answered", handle.call(put_call(key, value))).await? {
+    match with_timeout("a put is answered", handle.call(put_call(key, value))).await? {
         Response::Done(true) => Ok(()),
         other => panic!("unexpected: {other:?}"),
     }
 }
 
-/// Writes a key, again and again while there is no leader.
+/// Writes a key, retrying until the write succeeds.
 pub(crate) async fn put(handle: &Handle, key: &str, value: &str) {
     eventually("a put succeeds", || async { try_put(handle, key, value).await.ok() }).await;
 }
@@ -288,7 +293,7 @@ pub(crate) fn get_call(key: &str, consistency: Consistency, index: Index) -> Cal
 }
 
 pub(crate) async fn read(handle: &Handle, call: Call) -> Result<Read<Entries>, Error> {
-    match soon("a read is answered", handle.call(call)).await? {
+    match with_timeout("a read is answered", handle.call(call)).await? {
         Response::KvEntries(read) => Ok(read),
         other => panic!("unexpected: {other:?}"),
     }
@@ -305,7 +310,7 @@ pub(crate) fn value(read: &Read<Entries>) -> Option<String> {
     read.value.first().map(|entry| String::from_utf8(entry.value.to_vec()).unwrap())
 }
 
-/// Returns the keys with this prefix that this server has applied.
+/// Lists the keys under `prefix` with a stale read, which shows what this server has applied.
 pub(crate) async fn keys_on(handle: &Handle, prefix: &str) -> BTreeSet<String> {
     let read = ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
     let request = kv::Request::Keys { prefix: prefix.to_owned().into(), separator: "".into(), read };

@@ -1,27 +1,27 @@
-//! A steady load of writes, which records what was acknowledged and when.
+//! Generates a steady write load, and records the acknowledged writes and the longest pause between them.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::harness::{eventually, keys_on, put_call, soon};
+use crate::harness::{eventually, keys_on, put_call, with_timeout};
 use lictor_core::api::{Error, Response};
 use lictor_runtime::Handle;
 
-/// Timeout after which a writer turns to another server.
+/// The timeout for one write. When it expires, the writer abandons the write and moves on to the next server.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Pause of each writer between two writes.
-const REST: Duration = Duration::from_millis(2);
+/// The delay between two writes by the same writer.
+const WRITE_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Writers that go on, whatever happens to the servers, until they are stopped.
+/// A group of writers that keep writing through server failures until they are stopped.
 pub(crate) struct Load {
     shared: Arc<Mutex<Shared>>,
     tasks: Vec<tokio::task::JoinHandle<()>>,
 }
 
 struct Shared {
-    /// Servers that the writers use.
+    /// The servers to which the writers send their writes.
     servers: Vec<Handle>,
     acknowledged: BTreeSet<String>,
     last: Instant,
@@ -29,16 +29,16 @@ struct Shared {
     stopped: bool,
 }
 
-/// Result of a load.
+/// The result of a load run.
 pub(crate) struct Outcome {
-    /// The keys of the writes that were acknowledged.
+    /// The keys of the acknowledged writes.
     pub(crate) acknowledged: BTreeSet<String>,
-    /// The longest time without an acknowledgement.
+    /// The longest interval between two acknowledgements.
     pub(crate) longest_pause: Duration,
 }
 
 impl Load {
-    /// Starts this many writers. Each one uses the servers in turn.
+    /// Starts `writers` writers, each of which uses `servers` in round-robin order.
     pub(crate) async fn start(writers: usize, servers: Vec<Handle>) -> Self {
         let shared = Shared {
             servers,
@@ -48,42 +48,42 @@ impl Load {
             stopped: false,
         };
         let shared = Arc::new(Mutex::new(shared));
-        let tasks = (0..writers).map(|writer| tokio::spawn(write_on(writer, shared.clone()))).collect();
+        let tasks = (0..writers).map(|writer| tokio::spawn(write_loop(writer, shared.clone()))).collect();
         let load = Self { shared, tasks };
-        load.goes_on().await;
-        // Before that, the writers waited for the first leader.
+        load.wait_for_progress().await;
+        // Discard the initial pause, during which the writers waited for the first leader.
         load.shared.lock().unwrap().longest_pause = Duration::ZERO;
         load
     }
 
-    /// Makes the writers use these servers.
-    pub(crate) fn turn_to(&self, servers: Vec<Handle>) {
+    /// Replaces the servers that the writers use.
+    pub(crate) fn set_servers(&self, servers: Vec<Handle>) {
         self.shared.lock().unwrap().servers = servers;
     }
 
-    /// Returns how many writes were acknowledged so far.
+    /// Returns the number of writes acknowledged so far.
     pub(crate) fn count(&self) -> usize {
         self.shared.lock().unwrap().acknowledged.len()
     }
 
-    /// Waits until every writer had the chance of some more acknowledged writes.
-    pub(crate) async fn goes_on(&self) {
+    /// Waits until more writes have been acknowledged. The target is 20 additional writes per writer on average.
+    pub(crate) async fn wait_for_progress(&self) {
         let enough = self.count() + 20 * self.tasks.len();
         eventually("writes go on", || async { (self.count() >= enough).then_some(()) }).await;
     }
 
-    /// Stops the writers.
+    /// Stops the writers and returns the result.
     pub(crate) async fn stop(self) -> Outcome {
         self.shared.lock().unwrap().stopped = true;
         for task in self.tasks {
-            soon("a writer stops", task).await.unwrap();
+            with_timeout("a writer stops", task).await.unwrap();
         }
         let mut shared = self.shared.lock().unwrap();
         Outcome { acknowledged: std::mem::take(&mut shared.acknowledged), longest_pause: shared.longest_pause }
     }
 }
 
-async fn write_on(writer: usize, shared: Arc<Mutex<Shared>>) {
+async fn write_loop(writer: usize, shared: Arc<Mutex<Shared>>) {
     for n in 0.. {
         let handle = {
             let shared = shared.lock().unwrap();
@@ -96,12 +96,13 @@ async fn write_on(writer: usize, shared: Arc<Mutex<Shared>>) {
         let call = handle.call(put_call(&key, key.as_str()));
         match tokio::time::timeout(WRITER_TIMEOUT, call).await {
             Ok(Ok(Response::Done(true))) => shared.lock().unwrap().acknowledge(key),
-            // These errors occur when a server leaves, or the leadership changes: the write happened or not.
+            // These errors are expected when a server leaves or the leader changes. The write may or may not have been
+            // applied.
             Err(_)
             | Ok(Err(Error::LeaderUnreachable | Error::LeadershipLost | Error::NoLeader | Error::ShuttingDown)) => {}
             Ok(other) => panic!("{key}: {other:?}"),
         }
-        tokio::time::sleep(REST).await;
+        tokio::time::sleep(WRITE_INTERVAL).await;
     }
 }
 
@@ -115,8 +116,8 @@ impl Shared {
 }
 
 impl Outcome {
-    /// Asserts that a server soon has everything that was acknowledged.
-    pub(crate) async fn is_all_on(&self, handle: &Handle) {
+    /// Waits until a server has applied every acknowledged write, and panics on timeout.
+    pub(crate) async fn assert_applied_on(&self, handle: &Handle) {
         eventually("a server has all that was acknowledged", || async {
             let found = keys_on(handle, "load/").await;
             self.acknowledged.is_subset(&found).then_some(())

@@ -1,4 +1,4 @@
-//! Real agents over real sockets and real disks, all in this process.
+//! Integration tests that run agents in this process, using real sockets and disks.
 
 mod exec;
 mod four;

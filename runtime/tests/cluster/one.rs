@@ -1,4 +1,5 @@
-//! One agent and its environment: a full disk, a corrupt log, a lock, foreign senders, a graceful shutdown.
+//! Tests a single agent with a full disk, a corrupt log, a locked data directory, invalid frames and a graceful
+//! shutdown.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -7,7 +8,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use crate::harness::{
-    Cluster, TIMEOUT, config, eventually, get, get_call, itself, put, put_call, soon, start, try_put, value,
+    Cluster, TIMEOUT, agent_info, config, eventually, get, get_call, put, put_call, start, try_put, value, with_timeout,
 };
 use lictor_core::api::{Call, Consistency, Error, Response};
 use lictor_core::id::{CallId, Index, PeerId};
@@ -26,14 +27,14 @@ async fn in_memory_agent_serves_calls() {
     assert_eq!(server.address(), address);
     let handle = server.handle();
     put(&handle, "key", "value").await;
-    // The client has its acknowledgement, so the view must have its write.
+    // The write has been acknowledged, so even a stale read must see it.
     assert_eq!(get(&handle, "key", Consistency::Stale).await.as_deref(), Some("value"));
     assert_eq!(get(&handle, "key", Consistency::Default).await.as_deref(), Some("value"));
     server.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dropped_call_hangs_up() {
+async fn dropping_a_call_cancels_it() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let id = PeerId::numbered(1);
@@ -47,19 +48,19 @@ async fn dropped_call_hangs_up() {
     let query = || Box::pin(handle.call(get_call("key", Consistency::Default, index)));
     let mut first = query();
     begin(&mut first).await;
-    let refused = soon("a query is refused", query()).await;
+    let refused = with_timeout("a query is refused", query()).await;
     assert!(matches!(refused, Err(Error::Busy { .. })), "unexpected: {refused:?}");
     drop(first);
     let mut second = query();
     begin(&mut second).await;
     put(&handle, "key", "new").await;
-    let woken = soon("the query wakes", second).await.unwrap();
+    let woken = with_timeout("the query wakes", second).await.unwrap();
     let Response::KvEntries(read) = woken else { panic!("unexpected: {woken:?}") };
     assert_eq!(value(&read).as_deref(), Some("new"));
     server.shutdown().await;
 }
 
-/// Polls a future once.
+/// Polls a future once and asserts that it is still pending.
 async fn begin<F: Future + Unpin>(future: &mut F) {
     let once = |context: &mut Context<'_>| Poll::Ready(Pin::new(&mut *future).poll(context).is_pending());
     assert!(std::future::poll_fn(once).await, "it is over already");
@@ -102,7 +103,7 @@ async fn write_flood_on_full_disk_loses_nothing_acknowledged() {
     let mut cluster = Cluster::start(1).await;
     let handle = cluster.handle(0);
     put(&handle, "kept", "value").await;
-    // Space for what is already reserved, and for little more.
+    // The quota leaves only a little space beyond what is already reserved.
     cluster.quotas[0].set(3 << 20);
     let large = "v".repeat(400 << 10);
     let begun = std::time::Instant::now();
@@ -112,7 +113,7 @@ async fn write_flood_on_full_disk_loses_nothing_acknowledged() {
             tokio::spawn(async move { (n, handle.call(put_call(&format!("flood/{n}"), large)).await) })
         })
         .collect();
-    // Small writes too, until the agent has noticed that there is no space. The last of those before that may wait.
+    // Send small writes until the agent reports a full disk. The last few writes before that may block.
     for n in 40.. {
         let call = handle.clone();
         let mut small = tokio::spawn(async move { (n, call.call(put_call(&format!("flood/{n}"), "x")).await) });
@@ -127,7 +128,7 @@ async fn write_flood_on_full_disk_loses_nothing_acknowledged() {
     cluster.quotas[0].set(u64::MAX);
     let mut acknowledged = Vec::new();
     for write in flood {
-        match soon("every write is answered", write).await.unwrap() {
+        match with_timeout("every write is answered", write).await.unwrap() {
             (n, Ok(_)) => acknowledged.push(format!("flood/{n}")),
             (_, Err(error)) => assert_eq!(error, Error::DiskFull),
         }
@@ -136,7 +137,7 @@ async fn write_flood_on_full_disk_loses_nothing_acknowledged() {
     cluster.kill(0).await;
     cluster.restart(0).await;
     for key in acknowledged {
-        assert!(get_once_led(&cluster.handle(0), &key).await.is_some(), "{key} is lost");
+        assert!(get_after_election(&cluster.handle(0), &key).await.is_some(), "{key} is lost");
     }
 }
 
@@ -157,7 +158,7 @@ async fn corrupt_log_prevents_start() {
     let error = cluster.try_restart(0).await.unwrap_err();
     let StartError::CorruptLog { path, corrupt } = &error else { panic!("unexpected: {error}") };
     assert_eq!(*path, cluster.directory(0));
-    // The damage is in the write that begins at or before it.
+    // The reported offset is the start of the write that contains the corrupt byte.
     let offset = usize::try_from(corrupt.offset).unwrap();
     assert!(offset <= damage && damage < offset + 512, "byte {damage} was damaged, byte {offset} is named");
     let said = error.to_string();
@@ -166,10 +167,10 @@ async fn corrupt_log_prevents_start() {
 
     std::fs::write(&segment, &intact).unwrap();
     cluster.restart(0).await;
-    assert!(get_once_led(&cluster.handle(0), "key/49").await.is_some());
+    assert!(get_after_election(&cluster.handle(0), "key/49").await.is_some());
 }
 
-async fn get_once_led(handle: &Handle, key: &str) -> Option<String> {
+async fn get_after_election(handle: &Handle, key: &str) -> Option<String> {
     eventually("there is a leader", || crate::harness::leader_known_to(handle)).await;
     get(handle, key, Consistency::Default).await
 }
@@ -202,16 +203,16 @@ async fn shutdown_keeps_acknowledged_writes() {
             tokio::spawn(async move { (n, handle.call(put_call(&format!("late/{n}"), "x")).await) })
         })
         .collect();
-    soon("the agent stops", cluster.stop(0)).await;
-    assert_eq!(soon("the query ends", blocked).await.unwrap(), Err(Error::ShuttingDown));
+    with_timeout("the agent stops", cluster.stop(0)).await;
+    assert_eq!(with_timeout("the query ends", blocked).await.unwrap(), Err(Error::ShuttingDown));
     assert_eq!(handle.call(get_call("key", Consistency::Stale, Index(0))).await, Err(Error::ShuttingDown));
     assert_eq!(try_put(&handle, "key", "x").await, Err(Error::ShuttingDown));
 
     cluster.restart(0).await;
     let handle = cluster.handle(0);
-    assert_eq!(get_once_led(&handle, "key").await.as_deref(), Some("value"));
+    assert_eq!(get_after_election(&handle, "key").await.as_deref(), Some("value"));
     for write in writes {
-        let (n, reply) = soon("a write is answered", write).await.unwrap();
+        let (n, reply) = with_timeout("a write is answered", write).await.unwrap();
         match reply {
             Ok(_) => assert!(get(&handle, &format!("late/{n}"), Consistency::Default).await.is_some(), "late/{n}"),
             Err(error) => assert_eq!(error, Error::ShuttingDown),
@@ -220,7 +221,7 @@ async fn shutdown_keeps_acknowledged_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn foreign_frames_are_counted_and_refused() {
+async fn invalid_and_foreign_frames_are_rejected_and_counted() {
     let cluster = Cluster::start(1).await;
     let (handle, address) = (cluster.handle(0), cluster.address(0));
     put(&handle, "key", "value").await;
@@ -245,29 +246,29 @@ async fn foreign_frames_are_counted_and_refused() {
     let mut counted = dropped(&handle).await;
     for bytes in &bad {
         let closed = talk(address, bytes);
-        assert!(soon("the connection is closed", closed).await, "{bytes:?} was answered");
+        assert!(with_timeout("the connection is closed", closed).await, "{bytes:?} was answered");
         counted += 1;
         eventually("the message is counted", || async { (dropped(&handle).await == counted).then_some(()) }).await;
     }
-    // The core refuses a well-formed message of another cluster. The connection may stay open.
+    // The engine rejects a well-formed message from another cluster. The connection may stay open.
     let mut stream = TcpStream::connect(address).unwrap();
     stream.write_all(&good).unwrap();
     eventually("the foreign message is counted", || async { (dropped(&handle).await == counted + 1).then_some(()) })
         .await;
-    // Half a frame, then nothing, does no harm.
+    // A connection that closes in the middle of a frame must not affect the agent.
     drop(TcpStream::connect(address).unwrap().write_all(&good[..20]));
     put(&handle, "key", "after").await;
     assert_eq!(get(&handle, "key", Consistency::Default).await.as_deref(), Some("after"));
 }
 
-/// Sends bytes and waits for the end of the connection. Returns whether nothing came back.
+/// Sends `bytes` and waits for the connection to close. Returns `true` if there was no response.
 async fn talk(address: SocketAddr, bytes: &[u8]) -> bool {
     let bytes = bytes.to_vec();
     tokio::task::spawn_blocking(move || {
         let mut stream = TcpStream::connect(address).unwrap();
         stream.write_all(&bytes).unwrap();
         let mut answer = Vec::new();
-        // A reset is an end too: the other side closed the connection without reading everything.
+        // A reset also counts as closed. It occurs when the peer closes the connection with unread data.
         let _ = stream.read_to_end(&mut answer);
         answer.is_empty()
     })
@@ -276,7 +277,7 @@ async fn talk(address: SocketAddr, bytes: &[u8]) -> bool {
 }
 
 async fn dropped(handle: &Handle) -> u64 {
-    itself(handle).await.stats["peers"]["dropped_messages"].parse().unwrap()
+    agent_info(handle).await.stats["peers"]["dropped_messages"].parse().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -296,7 +297,8 @@ async fn unwritable_log_ends_the_process() {
     assert!(said.contains("raft/wal-") && said.contains("stopping the agent"), "{said}");
 }
 
-/// Removes the log's directory from under a running agent, which soon needs new files in it.
+/// Starts an agent, deletes its log directory, and keeps writing. The agent eventually fails to create a new log file
+/// and exits the process.
 async fn write_until_it_ends(directory: &Path) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -309,7 +311,7 @@ async fn write_until_it_ends(directory: &Path) {
     std::fs::remove_dir_all(directory.join("raft")).unwrap();
     std::fs::write(directory.join("raft"), "no directory").unwrap();
     let large = vec![1; 500 << 10];
-    soon("the process ends", async {
+    with_timeout("the process ends", async {
         loop {
             let _: Result<Response, Error> = handle.call(put_call("key", large.clone())).await;
         }
@@ -317,7 +319,7 @@ async fn write_until_it_ends(directory: &Path) {
     .await;
 }
 
-/// Front ends hold a handle across threads.
+/// Front ends such as the HTTP server share a handle between threads.
 #[test]
 fn handle_is_usable_on_any_thread() {
     fn check<T: Send + Sync + Clone + 'static>() {}

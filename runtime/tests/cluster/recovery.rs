@@ -1,17 +1,17 @@
-//! Snapshots over real sockets and on real disks, servers that move, and recovery after the loss of a quorum.
+//! Tests snapshots with real sockets and disks, servers that change their address, and recovery from a lost quorum.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use crate::harness::{
-    Cluster, eventually, get, get_call, id, itself, keys_on, leader_known_to, members, put, read, try_put, value,
+    Cluster, agent_info, eventually, get, get_call, id, keys_on, leader_known_to, members, put, read, try_put, value,
 };
 use lictor_core::api::Consistency;
 use lictor_core::config::Config;
 use lictor_core::id::Index;
 use lictor_runtime::{Handle, StartError};
 
-/// Sets snapshots after a few writes, sent in many pieces, and short logs.
+/// Configures frequent snapshots, small snapshot chunks and short log segments.
 fn with_short_log(config: &mut Config) {
     config.snapshots.entries = 40;
     config.snapshots.trailing_entries = 10;
@@ -42,7 +42,7 @@ async fn has_all(handle: &Handle, keys: &BTreeSet<String>) {
     }
 }
 
-/// Returns the names of the files with this prefix.
+/// Returns the sorted names of the files in the `raft` subdirectory that start with `prefix`.
 fn files(directory: &Path, prefix: &str) -> Vec<String> {
     let entries = std::fs::read_dir(directory.join("raft")).unwrap();
     let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -51,7 +51,7 @@ fn files(directory: &Path, prefix: &str) -> Vec<String> {
     found
 }
 
-/// Fills a server's store until it has two snapshots, and its log is compacted.
+/// Writes keys until the server has two snapshots and has compacted its log. Returns the keys.
 async fn fill_until_compacted(handle: &Handle, directory: &Path, prefix: &str) -> BTreeSet<String> {
     let mut keys = BTreeSet::new();
     for round in 0.. {
@@ -67,17 +67,17 @@ async fn fill_until_compacted(handle: &Handle, directory: &Path, prefix: &str) -
 }
 
 async fn snapshot_index(handle: &Handle) -> u64 {
-    itself(handle).await.stats["raft"]["last_snapshot_index"].parse().unwrap()
+    agent_info(handle).await.stats["raft"]["last_snapshot_index"].parse().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn late_server_installs_snapshot_and_restarts_from_it() {
+async fn lagging_server_installs_snapshot_and_restarts_from_it() {
     let mut cluster = Cluster::start_tuned(3, with_short_log).await;
     let leader = cluster.leader().await;
     let mut keys = fill(&cluster.handle(leader), "before", 20).await;
     let victim = cluster.follower().await;
     cluster.kill(victim).await;
-    let missed = itself(&cluster.handle(leader)).await.stats["raft"]["last_log_index"].parse::<u64>().unwrap();
+    let missed = agent_info(&cluster.handle(leader)).await.stats["raft"]["last_log_index"].parse::<u64>().unwrap();
     keys.extend(fill_until_compacted(&cluster.handle(leader), &cluster.directory(leader), "during").await);
     assert!(snapshot_index(&cluster.handle(leader)).await > missed);
 
@@ -85,7 +85,7 @@ async fn late_server_installs_snapshot_and_restarts_from_it() {
     has_all(&cluster.handle(victim), &keys).await;
     assert!(snapshot_index(&cluster.handle(victim)).await > missed, "it came by another way");
 
-    // After a restart, it starts from the snapshot and the log after it, alone at first.
+    // When restarted without its peers, the server must recover from the snapshot and the log entries after it.
     let leader = cluster.leader().await;
     keys.extend(fill(&cluster.handle(leader), "after", 5).await);
     has_all(&cluster.handle(victim), &keys).await;
@@ -119,7 +119,7 @@ async fn corrupt_snapshot_is_skipped_or_refused() {
         bytes[middle] ^= 1;
         std::fs::write(&path, bytes).unwrap();
     };
-    // Without the newest snapshot, the older one and the log after it hold the same state.
+    // If the newest snapshot is corrupt, the older snapshot and the log reproduce the same state.
     damage(&snapshots[1]);
     cluster.restart(0).await;
     has_all(&cluster.handle(0), &keys).await;
@@ -157,7 +157,7 @@ async fn last_server_recovers_with_peers_file() {
     let alone = members(&handle).await;
     assert!(alone.len() == 1 && alone[0].id == id(survivor) && alone[0].voter, "{alone:?}");
     eventually("the operator's file is removed", || async { (!peers.exists()).then_some(()) }).await;
-    // The forced configuration also holds without the file.
+    // The forced configuration must persist after `peers.json` has been removed.
     cluster.kill(survivor).await;
     cluster.restart(survivor).await;
     assert_eq!(cluster.leader().await, survivor);
@@ -165,9 +165,9 @@ async fn last_server_recovers_with_peers_file() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn moved_servers_are_found_again() {
+async fn servers_rejoin_after_changing_their_address() {
     let mut cluster = Cluster::start(3).await;
-    // One after the other, the leader first.
+    // Move the servers one at a time, starting with the leader.
     let leader = cluster.leader().await;
     for moves in [leader, (leader + 1) % 3, (leader + 2) % 3] {
         cluster.kill(moves).await;
@@ -179,14 +179,15 @@ async fn moved_servers_are_found_again() {
         let moved = cluster.handle(moves);
         eventually("it is found again", || get(&moved, &key, Consistency::Stale)).await;
         for n in 0..3 {
-            knows_where_all_are(&cluster, n).await;
+            wait_for_addresses(&cluster, n).await;
             eventually("a write is forwarded", || async { try_put(&cluster.handle(n), "any", "x").await.ok() }).await;
         }
     }
 }
 
-/// Waits until a server knows the current addresses of all servers, by itself or from the leader.
-async fn knows_where_all_are(cluster: &Cluster, n: usize) {
+/// Waits until server `n` reports the current addresses of all servers. The report may come from that server's state or
+/// from the leader's state.
+async fn wait_for_addresses(cluster: &Cluster, n: usize) {
     let handle = cluster.handle(n);
     let expected: BTreeSet<_> = (0..3).map(|n| (id(n), cluster.address(n))).collect();
     eventually("the members' list has all the new addresses", || async {

@@ -1,10 +1,10 @@
-//! Three agents with fixed peers, over real sockets and real disks: acknowledged writes survive the crash of any of
-//! them.
+//! Tests a static three-server cluster with real sockets and disks. Acknowledged writes must survive the crash of any
+//! server.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::harness::{Cluster, eventually, get, get_call, put, read, soon, try_put, value};
+use crate::harness::{Cluster, eventually, get, get_call, put, read, try_put, value, with_timeout};
 use lictor_core::api::{Consistency, Error};
 use lictor_core::id::Index;
 
@@ -65,7 +65,7 @@ async fn killed_servers_lose_no_acknowledged_write() {
         .up()
         .into_iter()
         .filter(|n| *n != leader)
-        .map(|n| tokio::spawn(write_on(cluster.handle(n), format!("writer/{n}"), stop.clone())))
+        .map(|n| tokio::spawn(write_loop(cluster.handle(n), format!("writer/{n}"), stop.clone())))
         .collect();
     let survivor = cluster.follower().await;
     let (handle, early) = (cluster.handle(survivor), format!("writer/{survivor}/5"));
@@ -78,7 +78,7 @@ async fn killed_servers_lose_no_acknowledged_write() {
     stop.store(true, Ordering::Relaxed);
     let mut acknowledged = vec![progress];
     for writer in writers {
-        acknowledged.extend(soon("a writer stops", writer).await.unwrap());
+        acknowledged.extend(with_timeout("a writer stops", writer).await.unwrap());
     }
     for n in cluster.up() {
         cluster.kill(n).await;
@@ -98,8 +98,8 @@ async fn killed_servers_lose_no_acknowledged_write() {
     }
 }
 
-/// Writes keys one after the other, and returns those that were acknowledged.
-async fn write_on(handle: lictor_runtime::Handle, prefix: String, stop: Arc<AtomicBool>) -> Vec<String> {
+/// Writes keys sequentially until `stop` is set, and returns the keys that were acknowledged.
+async fn write_loop(handle: lictor_runtime::Handle, prefix: String, stop: Arc<AtomicBool>) -> Vec<String> {
     let mut acknowledged = Vec::new();
     for n in 0.. {
         if stop.load(Ordering::Relaxed) {
@@ -108,7 +108,7 @@ async fn write_on(handle: lictor_runtime::Handle, prefix: String, stop: Arc<Atom
         let key = format!("{prefix}/{n}");
         match try_put(&handle, &key, "x").await {
             Ok(()) => acknowledged.push(key),
-            // These errors occur when the leader is killed: the write happened or not.
+            // These errors are expected when the leader is killed. The write may or may not have been applied.
             Err(Error::LeaderUnreachable | Error::LeadershipLost | Error::NoLeader) => {}
             Err(other) => panic!("{key}: {other}"),
         }
@@ -136,7 +136,7 @@ async fn blocked_query_wakes_for_write_on_another_server() {
             put(&cluster.handle(writer), "unrelated", "x").await;
             assert!(!blocked.is_finished(), "an unrelated write woke the query ({mode:?})");
             put(&cluster.handle(writer), "watched", "new").await;
-            let woken = soon("the query wakes", blocked).await.unwrap().unwrap();
+            let woken = with_timeout("the query wakes", blocked).await.unwrap().unwrap();
             assert_eq!(value(&woken).as_deref(), Some("new"), "{mode:?}");
             assert!(woken.meta.index > seen.meta.index);
             put(&cluster.handle(writer), "watched", "old").await;

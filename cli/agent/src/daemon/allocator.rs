@@ -4,14 +4,16 @@ use std::panic::resume_unwind;
 use std::thread;
 use std::time::Duration;
 
-/// The interval between collections. The allocator keeps memory that was freed within the last second.
+/// The interval between calls to `release_memory`. The allocator keeps any memory that was freed within the last
+/// second.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Calls `release_memory` periodically. The allocator returns memory only while the program allocates, so an idle agent
-/// would keep everything that its start, a long list or a large deletion has freed.
+/// Calls `release_memory` periodically. By default, the allocator returns memory to the system only while the program
+/// is allocating. Without these calls, an idle agent would hold on to freed memory, for example after startup, a long
+/// listing or a large deletion.
 ///
-/// The timer has a second purpose. Tokio wakes a thread whenever a new timer is the earliest one, and without this timer
-/// that would be the timeout of every request.
+/// This task's timer also reduces wakeups. Tokio wakes a thread whenever a new timer becomes the earliest one. Without
+/// this task's timer, every request's timeout would cause such a wakeup.
 pub(super) async fn collect(release_memory: fn()) {
     loop {
         tokio::time::sleep(PAUSE).await;
@@ -19,8 +21,12 @@ pub(super) async fn collect(release_memory: fn()) {
     }
 }
 
-/// Runs `task` on a short-lived thread within the current runtime. Freed memory returns to the thread that allocated it and
-/// stays there while that thread sleeps. After a start, that would be the whole log.
+/// Runs `task` on a short-lived thread within the current runtime, so that the task's memory can be released
+/// afterwards.
+///
+/// The allocator returns freed memory to the thread that allocated it. A sleeping thread does not release that memory
+/// to the system. If the startup task ran on a long-lived thread, that thread would retain as much memory as the whole
+/// raft log takes.
 pub(super) fn on_own_thread<T: Send>(task: impl FnOnce() -> T + Send) -> T {
     let runtime = tokio::runtime::Handle::current();
     let within_runtime = || {

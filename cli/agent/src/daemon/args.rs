@@ -1,4 +1,4 @@
-//! Options of `lictor agent`.
+//! The command-line options of `lictor agent`.
 
 use std::path::PathBuf;
 
@@ -31,14 +31,16 @@ pub struct Args {
     /// Development mode: runs a single server that keeps its state in memory.
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     dev: Option<bool>,
-    /// Configuration fragment in HCL, which takes precedence over files and other options. Can be specified multiple
-    /// times.
+    /// Settings in HCL syntax. They take precedence over configuration files and other options. Can be specified
+    /// multiple times.
     #[arg(long, value_name = "text")]
     hcl: Vec<String>,
-    /// With the value auto, the agent listens on free ports, except for ports that are set explicitly.
+    /// With -ports=auto, the operating system chooses free ports for the agent. Ports that you set explicitly are used
+    /// as given.
     #[arg(long, value_name = "auto", value_parser = ["auto"])]
     pub(super) ports: Option<String>,
-    /// File that receives the agent's addresses as JSON once the agent can serve writes. It is removed at exit.
+    /// File that the agent creates once it can serve writes, and removes when it exits. The file lists the agent's
+    /// addresses as JSON.
     #[arg(long, value_name = "path")]
     pub(super) ready_file: Option<PathBuf>,
     #[command(flatten)]

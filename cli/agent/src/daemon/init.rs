@@ -1,8 +1,8 @@
-//! Runs the agent as PID 1 of a container. PID 1 inherits all orphaned processes and must reap them, so it starts the
-//! agent as a child and only forwards signals and reaps.
+//! Acts as the init process when `lictor agent` is PID 1 of a container. PID 1 inherits all orphaned processes and must
+//! reap them. This process therefore starts the agent as a child, and then only forwards signals and reaps processes.
 //!
-//! The agent gets its own process group. Otherwise it would receive each terminal signal twice, and the second Ctrl-C
-//! would stop it while it leaves the cluster.
+//! The agent gets its own process group. Otherwise it would receive each terminal signal twice, and the duplicate of a
+//! Ctrl-C would abort the graceful leave.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
@@ -16,11 +16,11 @@ use crate::support::signals::Signals;
 const HANDLED: [Signal; 8] =
     [Signal::CHILD, Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2, Signal::ALARM];
 
-/// The offset that is added to the signal number in the exit status of a killed process.
-const BY_SIGNAL: i32 = 128;
+/// The offset that is added to a signal number to form the exit status of a killed process.
+const SIGNAL_EXIT_OFFSET: i32 = 128;
 
 /// Returns whether this process is PID 1.
-pub(crate) fn is_first() -> bool {
+pub(crate) fn is_pid_one() -> bool {
     std::process::id() == 1
 }
 
@@ -43,13 +43,14 @@ pub(crate) fn run() -> Result<ExitCode, String> {
         loop {
             let signal = signals.next().await;
             if signal != Signal::CHILD {
-                // If the child has exited, SIGCHLD follows.
+                // Ignore errors. If the child has already exited, SIGCHLD arrives next.
                 let _ = kill_process(number, signal);
                 continue;
             }
             while let Ok(Some((ended, status))) = wait(WaitOptions::NOHANG) {
                 if ended == number {
-                    let code = status.exit_status().or(status.terminating_signal().map(|signal| BY_SIGNAL + signal));
+                    let code =
+                        status.exit_status().or(status.terminating_signal().map(|signal| SIGNAL_EXIT_OFFSET + signal));
                     return Ok(ExitCode::from(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)));
                 }
             }

@@ -1,7 +1,7 @@
 //! `lictor agent`: an agent that owns its process.
 //!
-//! In addition to what an embedded [`Agent`](crate::Agent) does, the daemon handles signals, installs the global logger and a
-//! panic hook, raises the limit of open files, prints a banner and reports to systemd.
+//! The daemon does everything that an embedded [`Agent`](crate::Agent) does. It also handles signals, installs the
+//! global logger and a panic hook, raises the open file limit, prints a banner and reports to systemd.
 
 mod allocator;
 mod args;
@@ -35,52 +35,54 @@ use crate::log::{Log, json_line};
 use crate::notify::{self, State};
 use crate::pid_file;
 use crate::plan::Plan;
-use crate::running::{Process, REST_TIMEOUT, Running};
+use crate::running::{CLEANUP_TIMEOUT, Process, Running};
 pub use crate::settings::{ignored_options, with_ignored_options};
 use crate::support::line::one_line;
 use crate::support::ready_file::ReadyFile;
 use crate::support::signals::{ENDING, Signals, go_name};
 use crate::version::{VERSION, consul_version, is_named_consul};
 
-/// The timeout for leaving the cluster. It covers both gossip steps, which have their own timeouts, and the removal of
-/// a server from raft.
+/// The overall timeout for leaving the cluster. It covers a server's removal from raft and the two gossip steps. The
+/// individual steps also have their own timeouts.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The time that a new server is given to be added to the cluster that it joins.
+/// The grace period for a new server to join a cluster. The server logs a warning if it has not been added to a cluster
+/// by then.
 const JOIN_GRACE: Duration = Duration::from_secs(10);
 
-/// The handled signals that do not stop the agent. SIGHUP reloads, and SIGUSR1 prints statistics. The other two are
-/// ignored, so that a script that sends them does not kill the agent.
+/// The signals that the agent handles without stopping. SIGHUP reloads the configuration, and SIGUSR1 prints
+/// statistics. SIGUSR2 and SIGALRM are ignored, so that a script cannot kill the agent by sending them.
 const REQUESTS: [Signal; 4] = [Signal::HUP, Signal::USR1, Signal::USR2, Signal::ALARM];
 
-/// Reason why an agent exits.
+/// The reason why an agent exits.
 #[derive(Debug, PartialEq, Eq)]
 enum ExitReason {
-    /// Graceful leave from the cluster.
+    /// The agent left the cluster gracefully.
     Left,
-    /// Shutdown without leaving. The other members will detect a failure.
+    /// The agent shut down without leaving. The other members will detect a failure.
     Stopped,
-    /// Fatal error.
+    /// The agent hit a fatal error.
     Failed(String),
 }
 
-/// The options that concern the agent's process and are not settings.
+/// The process-level options that are not part of the agent's configuration.
 struct Startup {
     /// Whether the operating system chooses the ports.
     has_auto_ports: bool,
     ready_file: Option<ReadyFile>,
-    /// The limit of open files for child processes, if the agent has raised its own.
+    /// The open file limit for child processes, or `None` if the agent has not raised its own limit.
     files: Option<u64>,
     release_memory: fn(),
 }
 
-/// Runs an agent until it is stopped. As with Consul, only an agent that has left the cluster exits with status 0.
+/// Runs an agent until it is stopped. As in Consul, the exit status is 0 only if the agent has left the cluster.
 ///
-/// `ignored` is the result of [`ignored_options`]. `release_memory` is called every second, and should make the program's
-/// allocator return unused memory to the system. The program must be usable as a [`Guard`].
+/// `ignored` is the result of [`ignored_options`]. `release_memory` is called every second, and should make the
+/// program's allocator return unused memory to the system. The calling program must also be able to run as a [`Guard`]
+/// process.
 #[must_use]
 pub fn run(args: Args, ignored: &[&'static str], release_memory: fn()) -> ExitCode {
-    if init::is_first() {
+    if init::is_pid_one() {
         return init::run().unwrap_or_else(|why| {
             console::print_error(&format!("==> {why}"));
             ExitCode::FAILURE
@@ -102,7 +104,7 @@ fn try_run(args: Args, ignored: &[&str], release_memory: fn()) -> Result<ExitRea
     let (has_auto_ports, ready_file) = (args.ports.is_some(), args.ready_file.clone());
     let (deprecation, mut inputs) = (args.deprecation(), args.into_inputs());
     let mut plan = inputs.plan().inspect_err(|_| {
-        if inputs.asks_for_json() {
+        if inputs.wants_json_log() {
             json_line::enable();
         }
     })?;
@@ -128,7 +130,7 @@ fn try_run(args: Args, ignored: &[&str], release_memory: fn()) -> Result<ExitRea
     for warning in &plan.warnings {
         say(&format!("==> WARNING: {warning}"));
     }
-    // Programs may wait for these lines, so their form is that of Consul's.
+    // Other programs may wait for these lines, so they use Consul's format.
     say(&format!("==> Starting {} agent...", product()));
     let log = Log::start(plan.log_level);
     console::print_panics();
@@ -143,19 +145,19 @@ fn try_run(args: Args, ignored: &[&str], release_memory: fn()) -> Result<ExitRea
     let runtime = runtime.map_err(|error| format!("Error starting agent: {error}"))?;
     let plan = Arc::new(plan);
     let ended = runtime.block_on(start(inputs, plan.clone(), log.clone(), startup));
-    runtime.shutdown_timeout(REST_TIMEOUT);
-    // A write of the file may have been in progress when the agent began to stop.
+    runtime.shutdown_timeout(CLEANUP_TIMEOUT);
+    // Remove the ready file again, because a write to it may have been in progress when shutdown began.
     ready::withdraw(ready_file.as_ref());
     if let Some(path) = &plan.pid_file {
         pid_file::remove(path);
     }
-    // If the start failed, the held-back lines may explain why.
+    // If startup failed, the buffered log lines may explain why.
     log.release();
     ended
 }
 
-/// Starts an agent and runs it until it exits. SIGINT and SIGTERM are handled from here on, so this task must not
-/// block: blocking work goes to [`unblock`], and a signal cancels the wait for it.
+/// Starts an agent and runs it until it exits. This task handles SIGINT and SIGTERM, so it must not block. Blocking
+/// work runs in [`unblock`], and the task stops waiting for that work when a signal arrives.
 async fn start(inputs: Inputs, plan: Arc<Plan>, log: Log, startup: Startup) -> Result<ExitReason, String> {
     let Startup { has_auto_ports, ready_file, files, release_memory } = startup;
     let failed = |why: String| format!("Error starting agent: {why}");
@@ -183,13 +185,13 @@ async fn start(inputs: Inputs, plan: Arc<Plan>, log: Log, startup: Startup) -> R
     Ok(daemon.run(ending).await)
 }
 
-/// Reports a signal that stops the agent during its start.
+/// Reports that a signal has stopped the agent during startup.
 fn interrupted(signal: Signal) -> ExitReason {
     say(&format!("==> Caught signal: {}", signal_name(signal)));
     ExitReason::Stopped
 }
 
-/// A started agent with the signals and the log of its process.
+/// A running agent, together with the signal handlers and the log of its process.
 struct Daemon {
     agent: Instance,
     log: Log,
@@ -199,25 +201,25 @@ struct Daemon {
 }
 
 impl Daemon {
-    /// Runs the agent until it ends by itself or by a signal.
+    /// Runs the agent until it exits or a signal stops it.
     async fn run(mut self, mut ending: Signals) -> ExitReason {
         let mut end = self.join(&mut ending).await;
         if end.is_none() {
             say(&banner(&self.agent.plan, &self.agent.running));
             self.log.release();
             tokio::spawn(warn_without_cluster(self.agent.plan.clone(), self.agent.running.handle()));
-            if self.agent.plan.believes_anybody(self.agent.running.has_keyring) {
+            if self.agent.plan.accepts_unauthenticated_peers(self.agent.running.has_keyring) {
                 warn!(
                     "agent: the cluster ports accept unauthenticated connections, so anyone who can reach them can \
                      control the cluster: set encrypt or verify_incoming (see docs/guide/security.md)"
                 );
             }
             self.agent.start_watches();
-            notify::tell(State::Ready);
+            notify::report(State::Ready);
             end = Some(self.wait_for_end(&mut ending).await);
         }
         ready::withdraw(self.ready_file.as_ref());
-        notify::tell(State::Stopping);
+        notify::report(State::Stopping);
         let end = end.unwrap_or(ExitReason::Stopped);
         if end == ExitReason::Left && !self.agent.plan.leaving.drain.is_zero() {
             info!(
@@ -236,8 +238,8 @@ impl Daemon {
         end
     }
 
-    /// Joins the agents of `start_join` and `start_join_wan` before anything else. Returns the reason to exit, if there is
-    /// one.
+    /// At startup, joins the agents that are listed in `start_join` and `start_join_wan`. Returns an exit reason if a
+    /// join fails or is interrupted.
     async fn join(&self, ending: &mut Signals) -> Option<ExitReason> {
         for (addresses, wan) in self.agent.plan.initial_joins() {
             if let Some(end) = self.join_pool(addresses, wan, ending).await {
@@ -266,8 +268,7 @@ impl Daemon {
         }
     }
 
-    /// Serves reloads and signals until there is a reason to exit. A reload that blocks on a file does not delay the
-    /// exit.
+    /// Handles reloads and signals until the agent must exit. A reload that blocks on a file does not delay the exit.
     async fn wait_for_end(&mut self, ending: &mut Signals) -> ExitReason {
         let ended = self.agent.running.runtime.ended();
         let published = ready::publish(self.ready_file.clone(), &self.agent.running);
@@ -283,7 +284,7 @@ impl Daemon {
         if leave { self.leave(ending).await } else { ExitReason::Stopped }
     }
 
-    /// Serves reloads (from SIGHUP, the API or a changed file) and requests for statistics.
+    /// Handles reloads (from SIGHUP, the API or a changed file) and requests for statistics.
     async fn serve(&mut self) -> Infallible {
         loop {
             let signal = tokio::select! {
@@ -298,7 +299,7 @@ impl Daemon {
                 Signal::HUP => {
                     say(&format!("==> Caught signal: {}", signal_name(signal)));
                     say("==> Reloading configuration...");
-                    // An error is logged.
+                    // `reload` logs its own errors.
                     let _ = self.agent.reload().await;
                 }
                 _ => {}
@@ -306,7 +307,7 @@ impl Daemon {
         }
     }
 
-    /// Leaves the cluster. A second signal interrupts that.
+    /// Leaves the cluster gracefully. A second signal aborts the leave.
     async fn leave(&self, ending: &mut Signals) -> ExitReason {
         say("==> Gracefully shutting down agent...");
         let handle = self.agent.running.handle();
@@ -321,7 +322,7 @@ impl Daemon {
     }
 }
 
-/// Warns if this server neither belongs to a cluster nor is configured to bootstrap one.
+/// Logs a warning if this server does not belong to a cluster and is not configured to bootstrap one.
 async fn warn_without_cluster(plan: Arc<Plan>, agent: Handle) {
     let settings = &plan.core.settings;
     if !settings.server || settings.dev_mode || settings.bootstrap || settings.bootstrap_expect > 0 {
@@ -338,7 +339,7 @@ async fn warn_without_cluster(plan: Arc<Plan>, agent: Handle) {
     }
 }
 
-/// Converts the agent's last notice to the reason to exit.
+/// Converts the agent's final notice to an exit reason.
 fn exit_reason(why: &Notice) -> ExitReason {
     match why {
         Notice::Left => ExitReason::Left,
@@ -351,8 +352,8 @@ fn signal_name(signal: Signal) -> &'static str {
     go_name(signal).unwrap_or("unknown")
 }
 
-/// Raises the soft limit of open files to the hard limit. Returns the previous limit if it was lower. Child processes
-/// get that limit back, because some programs are slow under a high one.
+/// Raises the soft limit on open files to the hard limit. Returns the previous soft limit if it was lower. Child
+/// processes keep the previous limit, because a high limit makes some programs slow.
 fn raise_file_limit() -> Option<u64> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current == maximum {
@@ -364,7 +365,8 @@ fn raise_file_limit() -> Option<u64> {
     current
 }
 
-/// Returns the name in the startup lines. Testcontainers waits for Consul's name.
+/// Returns the product name that the startup lines show. The name matters because the Testcontainers library waits for
+/// a line that mentions Consul.
 fn product() -> &'static str {
     if is_named_consul() { "Consul" } else { "Lictor" }
 }
@@ -374,7 +376,7 @@ fn banner(plan: &Plan, running: &Running) -> String {
     let server = running.ports.server.map_or_else(String::new, |port| format!(", Server: {port}"));
     let wan = running.ports.wan.map_or_else(String::new, |port| format!(", WAN: {port}"));
     let (settings, tls) = (&plan.core.settings, &plan.tls.policy);
-    // The note is part of an existing row, because programs that read the banner know only Consul's rows.
+    // Append the note to an existing row, because programs that parse the banner know only Consul's rows.
     let build =
         if cfg!(debug_assertions) { " (debug build, several times slower than a build with --release)" } else { "" };
     let version = if is_named_consul() {

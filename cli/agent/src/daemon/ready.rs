@@ -1,4 +1,4 @@
-//! Writes the agent's addresses to the file of `-ready-file` once the agent can serve writes.
+//! Writes the agent's addresses to the `-ready-file` once the agent can serve writes.
 
 use std::future::pending;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -15,22 +15,23 @@ use crate::registered::is_registered;
 use crate::running::Running;
 use crate::support::ready_file::ReadyFile;
 
-/// The interval between checks while the agent is likely to become ready soon.
+/// The interval between readiness checks before `WARN_AFTER` has elapsed.
 const FAST_POLL: Duration = Duration::from_millis(10);
-/// The time after which the agent logs why it is not ready.
+/// How long the agent waits for readiness before it logs why it is not ready.
 const WARN_AFTER: Duration = Duration::from_secs(30);
-/// The interval between checks after that warning.
+/// The interval between readiness checks after `WARN_AFTER` has passed.
 const SLOW_POLL: Duration = Duration::from_millis(500);
 
-/// Returns a future that writes the file when the agent is ready. It completes only if that fails, with the error.
+/// Returns a future that writes the ready file once the agent is ready. The future completes only if the write fails,
+/// and yields the error.
 pub(super) fn publish(file: Option<ReadyFile>, running: &Running) -> impl Future<Output = String> + use<> {
     let task = file.map(|file| (file, content(running), running.handle()));
     async move {
         let Some((file, content, agent)) = task else { return pending().await };
         if timeout(WARN_AFTER, registered(&agent, FAST_POLL)).await.is_err() {
             warn!(
-                "agent: the ready file is not written until the cluster has a leader and the catalog lists this node: \
-                 run 'lictor status', and check that the agent's ACL token may register the node"
+                "agent: the ready file will be written only when the cluster has a leader and the catalog lists this \
+                 node: run 'lictor status', and check that the agent's ACL token is allowed to register the node"
             );
             registered(&agent, SLOW_POLL).await;
         }
@@ -41,7 +42,7 @@ pub(super) fn publish(file: Option<ReadyFile>, running: &Running) -> impl Future
     }
 }
 
-/// Removes the file, if there is one. Gives up after a timeout if the disk hangs.
+/// Removes the ready file, if one is configured. Gives up after a timeout if the disk hangs.
 pub(super) fn withdraw(file: Option<&ReadyFile>) {
     if let Some(file) = file.cloned() {
         blocking::run_with_timeout(move || file.remove());
@@ -69,7 +70,8 @@ fn content(running: &Running) -> Value {
     })
 }
 
-/// Formats the address at which a local client reaches a listener, which is loopback for a wildcard address.
+/// Formats a listener's address so that a local client can connect to it. A wildcard address is replaced with the
+/// loopback address.
 fn connectable(mut address: SocketAddr) -> String {
     if address.ip().is_unspecified() {
         address.set_ip(if address.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });

@@ -1,4 +1,4 @@
-//! The configuration of an embedded agent.
+//! The builder that configures and starts an embedded agent.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
@@ -13,8 +13,8 @@ use crate::settings::PartialConfig;
 
 /// Configures and starts an embedded [`Agent`].
 ///
-/// By default the agent is a single in-memory server with a unique node name, on free ports of 127.0.0.1. Every key of the
-/// configuration files can override these defaults.
+/// By default, the agent is a single in-memory server that has a unique node name and listens on free ports of
+/// 127.0.0.1. Any configuration setting can override these defaults.
 ///
 /// ```
 /// use lictor_agent::Agent;
@@ -51,7 +51,7 @@ impl Builder {
         self
     }
 
-    /// Stores the agent's state in a directory, and switches development mode off. The agent is then a client agent, unless
+    /// Stores the agent's state in a directory, and disables development mode. The agent is then a client agent, unless
     /// the settings contain `server = true`.
     ///
     /// An agent that restarts on the same directory keeps its default node name. It also keeps its server and gossip ports,
@@ -61,21 +61,23 @@ impl Builder {
         self
     }
 
-    /// Joins the cluster of another embedded agent during the start, like `-join`. This needs a
-    /// [data directory](Self::data_dir), because an agent in development mode is a complete cluster by itself.
+    /// Joins the cluster of another embedded agent at startup, like `-join`. The joining agent needs a [data
+    /// directory](Self::data_dir). Without one, it runs in development mode and is a complete cluster by itself.
     pub fn join(mut self, other: &Agent) -> Self {
         let address = other.gossip_address().to_string();
         self.inputs.options.start_join.get_or_insert_default().push(address.as_str().into());
         self
     }
 
-    /// Starts the agent, and blocks until it serves requests and has joined.
+    /// Starts the agent, and blocks until it serves requests and has completed any configured joins.
     ///
-    /// In development mode, this also waits until the server is the leader and has registered its node. Other agents may
-    /// depend on servers that have not started yet, so call [`Agent::wait_until_registered`] once all are running.
+    /// In development mode, this method also waits until the server is the leader and has registered its node. In other
+    /// modes, an agent may depend on servers that have not started yet. Start all agents first, and then call
+    /// [`Agent::wait_until_registered`].
     ///
     /// # Errors
-    /// If the configuration is invalid, or the agent cannot start or join.
+    ///
+    /// Fails if the configuration is invalid, or if the agent cannot start or join.
     pub fn start(self) -> Result<Agent, Error> {
         let is_dev = self.data_dir.is_none();
         let inputs = self.into_inputs()?;
@@ -126,7 +128,7 @@ fn node_name(data_dir: Option<&Path>) -> String {
     format!("agent-{:012x}", number >> 16)
 }
 
-/// Rejects the settings that only an agent with its own process can honour.
+/// Rejects settings that affect the whole process, because an embedded agent cannot apply them.
 fn reject_process_settings(plan: &Plan) -> Result<(), Error> {
     let settings = [
         ("log_file", plan.log_file.is_some()),
@@ -141,7 +143,8 @@ fn reject_process_settings(plan: &Plan) -> Result<(), Error> {
     }
 }
 
-/// Rejects the settings that development mode would ignore, or that would create two clusters in one gossip pool.
+/// Rejects two kinds of cluster settings: those that development mode would ignore, and those that would create two
+/// clusters in one gossip pool.
 fn reject_cluster_settings(plan: &Plan) -> Result<(), Error> {
     let problem = if plan.given.0.data_dir.is_some() {
         "the setting data_dir has no effect in development mode"

@@ -25,11 +25,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A complete agent that runs inside the current process. Dropping it stops the agent and waits until its ports and its data
 /// directory are released.
 ///
-/// The agent has its own threads, so it works in synchronous code and under any async runtime. A process can run several
-/// agents. All methods that block do so without the help of the caller's runtime.
+/// The agent has its own threads, so it works in synchronous code and under any async runtime. A process can run
+/// several agents. The blocking methods do not depend on the caller's runtime.
 ///
-/// An embedded agent leaves the signal handlers, the panic hook, the allocator and the resource limits of the process alone.
-/// It therefore differs from `lictor agent` in these ways:
+/// An embedded agent does not change the process's signal handlers, panic hook, allocator or resource limits. It
+/// therefore differs from `lictor agent` in these ways:
 ///
 /// - It logs through [`tracing`] to the subscriber that the program has installed, if any. `log_level` has no effect,
 ///   `/v1/agent/monitor` is unavailable, and `log_file`, `log_json` and `pid_file` are rejected.
@@ -41,7 +41,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 #[must_use = "the agent stops when it is dropped"]
 pub struct Agent {
     started: Started,
-    /// The sender whose drop stops the agent, and the agent's thread. `None` only while the agent is dropped.
+    /// The shutdown sender and the agent's thread. Dropping the sender stops the agent. This field is `None` only
+    /// during `drop`.
     control: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
 }
 
@@ -50,12 +51,13 @@ impl Agent {
     /// leader and has registered its node.
     ///
     /// # Errors
-    /// If the system refuses a socket or a thread.
+    ///
+    /// Fails if a socket or a thread cannot be created.
     pub fn dev() -> Result<Self, Error> {
         Self::builder().start()
     }
 
-    /// Returns a builder for an agent with other settings.
+    /// Returns a builder for an agent with custom settings.
     pub fn builder() -> Builder {
         Builder::new()
     }
@@ -92,7 +94,7 @@ impl Agent {
         self.started.dns
     }
 
-    /// Returns the address through which other agents join this one.
+    /// Returns the address that other agents use to join this agent.
     #[must_use]
     pub fn gossip_address(&self) -> SocketAddr {
         self.started.gossip
@@ -101,8 +103,9 @@ impl Agent {
     /// Blocks until the cluster has a leader and the catalog lists this agent's node.
     ///
     /// # Errors
-    /// [`Error::NotRegistered`] after 60 seconds. With access control, the token of a client agent must be
-    /// allowed to register the node.
+    ///
+    /// Returns [`Error::NotRegistered`] if the node is still not registered after 60 seconds. If ACLs are enabled, a
+    /// client agent needs a token that allows it to register its node.
     pub fn wait_until_registered(&self) -> Result<(), Error> {
         let deadline = Instant::now() + REGISTRATION_TIMEOUT;
         while !self.started.is_registered(deadline) {
@@ -119,7 +122,7 @@ impl Drop for Agent {
     fn drop(&mut self) {
         if let Some((stop, thread)) = self.control.take() {
             drop(stop);
-            // The panic hook has already reported a panic of the thread.
+            // If the thread panicked, the panic hook has already reported it.
             let _ = thread.join();
         }
     }

@@ -18,7 +18,7 @@ use crate::inputs::Inputs;
 use crate::instance::Instance;
 use crate::plan::Plan;
 use crate::registered::is_registered;
-use crate::running::{Addresses, REST_TIMEOUT, Running};
+use crate::running::{Addresses, CLEANUP_TIMEOUT, Running};
 
 /// The number of tokio worker threads. It is fixed, because a test may start many agents.
 const WORKERS: usize = 2;
@@ -49,7 +49,8 @@ impl Started {
         }
     }
 
-    /// Returns whether the agent knows a leader and the catalog lists its node. Blocks until `deadline` at most.
+    /// Returns whether the agent knows a leader and the catalog lists its node. Returns `false` if the agent does not
+    /// answer by `deadline`.
     pub(super) fn is_registered(&self, deadline: Instant) -> bool {
         let (agent, (sender, answer)) = (self.agent.clone(), mpsc::channel());
         self.runtime.spawn(async move {
@@ -68,10 +69,10 @@ pub(super) fn spawn(inputs: Inputs, plan: Plan) -> Result<(Started, oneshot::Sen
         let result = builder.worker_threads(WORKERS).enable_all().build().map_err(|error| error.to_string());
         let result = result.and_then(|runtime| {
             let result = runtime.block_on(run(inputs, plan, |started| drop(report.send(Ok(started))), stopped));
-            runtime.shutdown_timeout(REST_TIMEOUT);
+            runtime.shutdown_timeout(CLEANUP_TIMEOUT);
             result
         });
-        // A failure is reported last, when the ports and the data directory are free again.
+        // Report a failure only now, after the ports and the data directory have been released.
         if let Err(why) = result {
             drop(report.send(Err(why)));
         }
@@ -82,7 +83,7 @@ pub(super) fn spawn(inputs: Inputs, plan: Plan) -> Result<(Started, oneshot::Sen
     Ok((started, stop, thread))
 }
 
-/// Starts an agent, calls `on_start`, and serves reloads until the agent is stopped or has left the cluster.
+/// Starts an agent, calls `on_start`, and handles reloads until the agent is stopped or has left the cluster.
 async fn run(
     inputs: Inputs,
     plan: Plan,

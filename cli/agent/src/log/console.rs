@@ -1,8 +1,8 @@
 //! Writes the agent's output to standard output, standard error, the log file and syslog.
 //!
-//! Dedicated threads do the writing, so a paused terminal, an unread pipe or a hanging disk can neither block the agent
-//! nor prevent its exit. When a queue is full, lines are dropped, and their number is reported once the reader catches
-//! up.
+//! Dedicated threads do the writing. A paused terminal, an unread pipe or a hung disk therefore cannot block the agent
+//! or prevent its exit. When a queue is full, further lines are dropped. The number of dropped lines is reported once
+//! the reader catches up.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::Write as _;
@@ -22,14 +22,14 @@ use super::syslog::Syslog;
 use crate::blocking;
 
 /// The maximum number of queued writes per destination.
-const WAITING: usize = 8192;
+const QUEUE_CAPACITY: usize = 8192;
 
-/// The interval at which a flush retries while the queue is full.
+/// The retry interval for a flush while the queue is full.
 const PAUSE: Duration = Duration::from_millis(5);
 
 enum Task {
     Print(String),
-    /// Signals that all earlier text has been written.
+    /// A flush request. The writer thread replies on this channel once all earlier text has been written.
     Flush(Sender<()>),
 }
 
@@ -53,13 +53,13 @@ pub(crate) fn print(text: String) {
     }
 }
 
-/// Copies all further output to `file`. When writing to the file starts to fail, a warning goes to standard output.
+/// Copies all further output to `file`. If writes to the file start to fail, a warning is printed on standard output.
 pub(crate) fn copy_to(mut file: RotatingFile) -> Result<(), String> {
     let mut is_failing = false;
     let write = move |text: &str| {
         let written = file.write(text, SystemTime::now());
         if let (Err(error), false, Some(stdout)) = (&written, is_failing, stdout()) {
-            stdout.send(said(&format!("==> WARNING: cannot write or rotate log_file: {error}")));
+            stdout.send(format_status_line(&format!("==> WARNING: cannot write or rotate log_file: {error}")));
         }
         is_failing = written.is_err();
     };
@@ -68,15 +68,16 @@ pub(crate) fn copy_to(mut file: RotatingFile) -> Result<(), String> {
     Ok(())
 }
 
-/// Copies all further log records, warnings and errors to syslog. When sending starts to fail, a warning goes to the other outputs.
+/// Copies all further log records, warnings and errors to syslog. If sending to syslog starts to fail, a warning is
+/// written to the other outputs.
 pub(crate) fn copy_to_syslog(syslog: Syslog) -> Result<(), String> {
     let socket = UnixDatagram::unbound().map_err(|error| format!("cannot create a socket for syslog: {error}"))?;
     let (path, mut is_failing) = (syslog.socket.clone(), false);
-    // The socket stays unconnected, so that a daemon that starts late or restarts is found again.
+    // Leave the socket unconnected, so that messages reach a syslog daemon that starts late or restarts.
     let write = move |message: &str| {
         let sent = socket.send_to(message.as_bytes(), &path);
         if let (Err(error), false) = (&sent, is_failing) {
-            print(said(&format!(
+            print(format_status_line(&format!(
                 "==> WARNING: cannot send the log to syslog at {} ({error}): start the syslog daemon, or set syslog_socket",
                 path.display()
             )));
@@ -90,16 +91,16 @@ pub(crate) fn copy_to_syslog(syslog: Syslog) -> Result<(), String> {
     Ok(())
 }
 
-/// Sends a message to syslog, if that is enabled. Never blocks.
+/// Sends a message to syslog if syslog is enabled. Never blocks.
 pub(super) fn send_to_syslog(level: Level, text: &str) {
     if let Some((syslog, sink)) = SYSLOG.get() {
         sink.send(syslog.message(level, text));
     }
 }
 
-/// Prints a status line, which is not a log record.
+/// Prints a status line, such as `==> Starting...`. The log's level and format do not apply to status lines.
 pub(crate) fn say(line: &str) {
-    print(said(line));
+    print(format_status_line(line));
     if let (Level::WARN, warning) = classify(line) {
         send_to_syslog(Level::WARN, warning);
     }
@@ -113,17 +114,17 @@ fn classify(line: &str) -> (Level, &str) {
     }
 }
 
-fn said(line: &str) -> String {
+fn format_status_line(line: &str) -> String {
     let (level, text) = classify(line);
     json_line(level, text).unwrap_or_else(|| format!("{line}\n"))
 }
 
-/// Waits until all queued output is written, or until the timeout if the reader is stuck.
+/// Waits until all queued output is written. Gives up after a timeout if the reader is stuck.
 pub(crate) fn flush() {
     FILE.get().into_iter().chain(stdout()).chain(SYSLOG.get().map(|(_, sink)| sink)).for_each(Sink::flush);
 }
 
-/// Writes a line to standard error, the log file and syslog, and waits for each with a timeout.
+/// Writes a line to standard error, the log file and syslog. Waits for each write with a timeout.
 pub(crate) fn print_error(line: &str) {
     send_to_syslog(Level::ERROR, line.trim_start_matches("==> "));
     let json = json_line(Level::ERROR, line.trim_start_matches("==> "));
@@ -146,7 +147,8 @@ fn write_to_stderr(line: &str) {
     let _ = writeln!(io::stderr().lock(), "{line}");
 }
 
-/// Installs a panic hook that prints like the standard one, but does not block if standard error is stuck.
+/// Installs a panic hook that prints the same output as the standard hook, but does not block if standard error is
+/// stuck.
 pub(crate) fn print_panics() {
     std::panic::set_hook(Box::new(|panic| {
         let thread = thread::current();
@@ -173,18 +175,19 @@ fn stdout() -> Option<&'static Sink> {
 
 impl Sink {
     fn start(thread: &str, write: impl FnMut(&str) + Send + 'static) -> io::Result<Self> {
-        Self::start_with(thread, write, |warning| said(&format!("==> WARNING: {warning}")))
+        Self::start_with(thread, write, |warning| format_status_line(&format!("==> WARNING: {warning}")))
     }
 
-    /// Starts a writer thread. `warning` formats the report of dropped lines for this destination.
+    /// Starts a writer thread. If lines are dropped, the thread writes a warning to the same destination. `warning`
+    /// formats that warning.
     fn start_with(
         thread: &str,
         write: impl FnMut(&str) + Send + 'static,
         warning: impl Fn(&str) -> String + Send + 'static,
     ) -> io::Result<Self> {
-        let ((queue, tasks), dropped) = (sync_channel(WAITING), Arc::default());
+        let ((queue, tasks), dropped) = (sync_channel(QUEUE_CAPACITY), Arc::default());
         let counted = Arc::clone(&dropped);
-        thread::Builder::new().name(thread.to_owned()).spawn(move || carry_out(&tasks, &counted, write, warning))?;
+        thread::Builder::new().name(thread.to_owned()).spawn(move || run_writer(&tasks, &counted, write, warning))?;
         Ok(Self { queue, dropped })
     }
 
@@ -198,7 +201,7 @@ impl Sink {
         let end = Instant::now() + blocking::TIMEOUT;
         let (done, printed) = channel();
         let mut task = Task::Flush(done);
-        // A slow reader eventually frees a slot.
+        // Retry while the queue is full, because a slow reader eventually frees a slot.
         while let Err(TrySendError::Full(refused)) = self.queue.try_send(task) {
             if Instant::now() >= end {
                 return;
@@ -210,7 +213,7 @@ impl Sink {
     }
 }
 
-fn carry_out(
+fn run_writer(
     tasks: &Receiver<Task>,
     dropped: &AtomicU64,
     mut write: impl FnMut(&str),

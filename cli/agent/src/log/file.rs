@@ -10,21 +10,22 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::settings::{AuditSink, PartialConfig};
 
-/// The file names that are used if `log_file` or the path of the audit log names a directory.
+/// The default name of the log file. It is used if `log_file` names a directory. The audit log uses `AUDIT_NAME`
+/// instead.
 const NAME: &str = "lictor.log";
 pub(crate) const AUDIT_NAME: &str = "audit.json";
 
-/// The age at which the audit log is rotated by default.
+/// The default rotation age of the audit log.
 const AUDIT_AGE: Duration = Duration::from_hours(24);
 
 /// The width of the timestamp in the name of a rotated file. A fixed width makes the names sort chronologically.
 const DIGITS: usize = 19;
 
-/// Settings of the log file.
+/// The settings of a log file.
 #[derive(Clone, Debug)]
 pub(crate) struct LogFile {
     path: PathBuf,
-    /// The setting that names the file, for error messages.
+    /// The name of the setting that configures this file. Error messages mention it.
     setting: &'static str,
     /// The name of the file if `path` is a directory.
     name: &'static str,
@@ -36,12 +37,12 @@ pub(crate) struct LogFile {
     kept: Option<usize>,
 }
 
-/// Open log file.
+/// An open log file that is rotated by size and age.
 #[derive(Debug)]
 pub(crate) struct RotatingFile {
     settings: LogFile,
     file: File,
-    begun: SystemTime,
+    created_at: SystemTime,
 }
 
 impl LogFile {
@@ -84,9 +85,9 @@ impl LogFile {
     /// Opens the file for appending.
     pub(crate) fn open(&self) -> Result<RotatingFile, String> {
         let path = self.path();
-        let (file, begun) = open(&path, self.mode)
+        let (file, created_at) = open(&path, self.mode)
             .map_err(|error| format!("cannot open {} {}: {error}", self.setting, path.display()))?;
-        Ok(RotatingFile { settings: Self { path, ..self.clone() }, file, begun })
+        Ok(RotatingFile { settings: Self { path, ..self.clone() }, file, created_at })
     }
 }
 
@@ -97,21 +98,22 @@ impl RotatingFile {
         self.file.write_all(lines.as_bytes()).and(rotated)
     }
 
-    /// Appends whole lines and syncs them. After an error, a regular file contains none of the lines.
+    /// Appends whole lines and syncs them to disk. For a regular file, a failed call leaves none of the lines in the
+    /// file.
     pub(crate) fn write_durably(&mut self, lines: &str, now: SystemTime) -> io::Result<()> {
         self.maybe_rotate(lines.len() as u64, now)?;
         let before = self.file.metadata()?;
         if !before.is_file() {
             return self.file.write_all(lines.as_bytes());
         }
-        // A crash may have left half a line, which must not swallow the next one.
+        // A crash may have left a partial line. Terminate it, so that it does not merge with the next line.
         let start = if self.is_torn(before.len()) { "\n" } else { "" };
         let written = self.file.write_all([start, lines].concat().as_bytes()).and_then(|()| self.file.sync_data());
-        // If truncation fails too, the retry repeats some lines.
+        // If truncation also fails, the retry duplicates some lines.
         written.inspect_err(|_| drop(self.file.set_len(before.len())))
     }
 
-    /// Returns whether the file, which has `length` bytes, ends in the middle of a line.
+    /// Returns whether the file ends in the middle of a line. `length` is the file's size in bytes.
     fn is_torn(&self, length: u64) -> bool {
         let mut last = [b'\n'];
         length > 0
@@ -133,13 +135,13 @@ impl RotatingFile {
             return Ok(());
         }
         if !fs::metadata(path).is_ok_and(|named| (named.dev(), named.ino()) == (own.dev(), own.ino())) {
-            (self.file, self.begun) = open(path, *mode)?;
+            (self.file, self.created_at) = open(path, *mode)?;
             return Ok(());
         }
-        let is_old = now.duration_since(self.begun).is_ok_and(|age| age >= *max_age);
+        let is_old = now.duration_since(self.created_at).is_ok_and(|age| age >= *max_age);
         let is_due = is_old || max_bytes.is_some_and(|most| own.len() + more > most);
         if own.len() == 0 {
-            self.begun = now;
+            self.created_at = now;
         } else if is_due && !path.is_symlink() {
             let nanoseconds = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
             let mut free = (nanoseconds..).map(|time| rotated(path, time)).filter(|name| !name.exists());
@@ -147,13 +149,14 @@ impl RotatingFile {
                 path,
                 free.next().expect("the search for an unused file name tries timestamps until it finds one"),
             )?;
-            (self.file, self.begun) = (open(path, *mode)?.0, now);
+            (self.file, self.created_at) = (open(path, *mode)?.0, now);
             self.remove_oldest()?;
         }
         Ok(())
     }
 
-    /// Removes the oldest rotated files beyond the limit. Files with other names are left alone.
+    /// Removes the oldest rotated files until their number is within the limit. Ignores files that are not named like
+    /// rotated files.
     fn remove_oldest(&self) -> io::Result<()> {
         let LogFile { path, kept: Some(kept), .. } = &self.settings else { return Ok(()) };
         let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -169,7 +172,7 @@ impl RotatingFile {
     }
 }
 
-/// Returns whether a configured path is the directory of a log instead of its file.
+/// Returns whether a configured log path is a directory rather than a file.
 pub(crate) fn names_directory(path: &Path) -> bool {
     path.as_os_str().as_encoded_bytes().ends_with(b"/") || path.is_dir()
 }
@@ -177,11 +180,11 @@ pub(crate) fn names_directory(path: &Path) -> bool {
 /// Opens a file for appending and returns it with its creation time.
 fn open(path: &Path, mode: u32) -> io::Result<(File, SystemTime)> {
     let file = OpenOptions::new().append(true).create(true).mode(mode).open(path)?;
-    let begun = file.metadata()?.created().unwrap_or_else(|_| SystemTime::now());
-    Ok((file, begun))
+    let created_at = file.metadata()?.created().unwrap_or_else(|_| SystemTime::now());
+    Ok((file, created_at))
 }
 
-/// Returns the path for a file that is rotated at the given time.
+/// Returns the path that a file gets when it is rotated at the given time.
 fn rotated(path: &Path, nanoseconds: u128) -> PathBuf {
     let mut name = path.file_stem().unwrap_or_default().to_owned();
     name.push(format!("-{nanoseconds:0DIGITS$}."));
@@ -225,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn file_outlives_a_restart_and_is_rotated_after_a_day() {
+    fn file_survives_a_restart_and_is_rotated_after_a_day() {
         let (directory, now) = (tempfile::tempdir().unwrap(), SystemTime::now());
         let path = directory.path().join("agent.txt");
         opened(&path, PartialConfig::default()).write("a\n", now).unwrap();
@@ -237,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn durable_write_ends_a_torn_line_and_fails_without_its_directory() {
+    fn durable_write_terminates_a_torn_line_and_fails_without_its_directory() {
         let (directory, now) = (tempfile::tempdir().unwrap(), SystemTime::now());
         fs::write(directory.path().join(NAME), "torn").unwrap();
         let mut file = opened(directory.path(), PartialConfig::default());
@@ -249,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn file_that_was_moved_away_is_begun_anew() {
+    fn moved_file_is_recreated() {
         let (directory, now) = (tempfile::tempdir().unwrap(), SystemTime::now());
         let mut file = opened(directory.path(), PartialConfig::default());
         file.write("a\n", now).unwrap();

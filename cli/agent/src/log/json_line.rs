@@ -15,8 +15,8 @@ pub(crate) fn enable() {
     IS_ENABLED.store(true, Ordering::Relaxed);
 }
 
-/// Formats `text` as one line of JSON, or returns `None` if JSON output is disabled. The word before the first colon,
-/// as in `http: GET /v1/kv/a`, becomes the module.
+/// Formats `text` as one line of JSON, or returns `None` if JSON output is disabled. The word before the first colon
+/// becomes the module name. For example, the module of `http: GET /v1/kv/a` is `http`.
 pub(crate) fn json_line(level: Level, text: &str) -> Option<String> {
     IS_ENABLED.load(Ordering::Relaxed).then(|| object(level, text))
 }
@@ -40,7 +40,7 @@ fn object(level: Level, text: &str) -> String {
 pub(crate) fn converted(lines: &[u8]) -> Bytes {
     let convert = |line: &str| {
         let (level, text) = line.split_once(" [").and_then(|(_, rest)| rest.split_once("] ")).unwrap_or(("WARN", line));
-        // The text log spells the level `ERR`, as Consul does, which `Level` does not parse.
+        // The text log uses Consul's level name `ERR`, which `Level` cannot parse, so fall back to `ERROR`.
         object(level.parse().unwrap_or(Level::ERROR), text)
     };
     String::from_utf8_lossy(lines).lines().map(convert).collect::<String>().into()

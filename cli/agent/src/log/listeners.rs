@@ -1,5 +1,6 @@
-//! Subscribers to the log. A slow listener never blocks the agent: it misses lines and is sent their number. A new
-//! listener first receives the most recent lines.
+//! Listeners that stream the log, such as `lictor monitor`. A slow listener never blocks the agent. Instead, the agent
+//! drops the listener's lines and tells the listener how many were dropped. A new listener first receives the most
+//! recent lines.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -16,28 +17,28 @@ const MAX_LISTENERS: usize = 64;
 const BUFFERED_LINES: usize = 512;
 
 /// The number of recent lines that a new listener receives, as in Consul.
-const EARLIER_LINES: usize = 512;
+const RECENT_LINES: usize = 512;
 
-/// All listeners.
+/// The set of active listeners.
 #[derive(Debug, Default)]
 pub(super) struct Listeners(Mutex<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
     all: Vec<Listener>,
-    /// The latest lines.
-    earlier: VecDeque<(&'static Metadata<'static>, String)>,
+    /// The most recent lines, which are replayed to new listeners.
+    recent: VecDeque<(&'static Metadata<'static>, String)>,
 }
 
 #[derive(Debug)]
 struct Listener {
     level: Level,
     lines: Sender<String>,
-    /// Lines dropped since the last one that was sent.
+    /// The number of lines dropped since the last successful send.
     missed: u64,
 }
 
-/// Receiver of a listener's lines. Dropping it unsubscribes.
+/// The receiver of a listener's lines. Dropping it unsubscribes the listener.
 #[derive(Debug)]
 pub(crate) struct Subscription(Receiver<String>);
 
@@ -55,36 +56,37 @@ impl Subscription {
 }
 
 impl Listeners {
-    /// Adds a listener, unless the limit is reached.
+    /// Adds a listener, or returns `None` if the limit has been reached.
     pub(super) fn add(&self, level: Level) -> Option<Subscription> {
         let mut shared = self.lock();
         shared.all.retain(|listener| !listener.lines.is_closed());
         if shared.all.len() >= MAX_LISTENERS {
             return None;
         }
-        let (lines, subscription) = channel(EARLIER_LINES + BUFFERED_LINES);
+        let (lines, subscription) = channel(RECENT_LINES + BUFFERED_LINES);
         let mut listener = Listener { level, lines, missed: 0 };
-        for (_, line) in shared.earlier.iter().filter(|(metadata, _)| level.includes(metadata)) {
+        for (_, line) in shared.recent.iter().filter(|(metadata, _)| level.includes(metadata)) {
             listener.send(line);
         }
         shared.all.push(listener);
         Some(Subscription(subscription))
     }
 
-    /// Returns the most verbose level of all listeners.
+    /// Returns the most verbose level that any listener has requested.
     pub(super) fn most_verbose(&self) -> Option<Level> {
         self.lock().all.iter().map(|listener| listener.level).max()
     }
 
-    /// Sends a line to the listeners whose level includes it. Returns whether a listener has disconnected.
+    /// Sends a line to the listeners, subject to each listener's log level. Returns whether any listener has
+    /// disconnected.
     pub(super) fn send(&self, metadata: &'static Metadata<'static>, line: &str) -> bool {
         let mut shared = self.lock();
         let before = shared.all.len();
         shared.all.retain_mut(|listener| !listener.level.includes(metadata) || listener.send(line));
-        if shared.earlier.len() == EARLIER_LINES {
-            shared.earlier.pop_front();
+        if shared.recent.len() == RECENT_LINES {
+            shared.recent.pop_front();
         }
-        shared.earlier.push_back((metadata, line.to_owned()));
+        shared.recent.push_back((metadata, line.to_owned()));
         shared.all.len() < before
     }
 

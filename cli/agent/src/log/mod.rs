@@ -31,16 +31,16 @@ use tracing_subscriber::layer::{Context, SubscriberExt as _};
 
 use crate::support::line::one_line;
 
-/// Prefix of the targets of Lictor's own crates.
+/// The prefix of the `tracing` targets of Lictor's crates.
 const OWN_TARGETS: &str = "lictor";
 
-/// The maximum number of lines that are held back until the banner is printed.
-const MOST_HELD: usize = 4096;
+/// The maximum number of lines that are buffered until the banner is printed.
+const MAX_HELD_LINES: usize = 4096;
 
-/// The maximum length of a message.
+/// The maximum length of a message in bytes.
 const LINE_BYTES: usize = 16 << 10;
 
-/// Log level, ordered by verbosity.
+/// A log level, ordered by verbosity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Level {
     Error = 1,
@@ -105,22 +105,23 @@ impl Level {
         }
     }
 
-    /// Returns whether this level includes a line. Dependencies contribute only warnings and errors.
+    /// Returns whether a line is logged at this level. Lines from third-party crates are logged only if they are
+    /// warnings or errors.
     fn includes(self, line: &Metadata<'_>) -> bool {
         let limit = if line.target().starts_with(OWN_TARGETS) { self } else { self.min(Self::Warn) };
         Self::of(*line.level()) <= limit
     }
 }
 
-/// Log of this process. Clones share it.
+/// A handle to the log of this process. Clones share the same log.
 #[derive(Clone, Debug)]
 pub(crate) struct Log(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    /// Level of standard output.
+    /// The log level of standard output.
     console: AtomicU8,
-    /// The lines held back until the banner is printed, or `None` afterwards.
+    /// The lines that are held back until the banner is printed. This is `None` once the banner has been printed.
     held: Mutex<Option<Vec<String>>>,
     listeners: Listeners,
     rate_limit: RateLimit,
@@ -140,27 +141,27 @@ impl Log {
     pub(crate) fn start(level: Level) -> Self {
         let log = Self::new(level);
         let subscriber = tracing_subscriber::registry().with(Printer(log.clone()));
-        // This fails only if a subscriber is installed already.
+        // This fails only if a subscriber is already installed.
         let _ = tracing::subscriber::set_global_default(subscriber);
         log
     }
 
-    /// Prints a line, or holds it back until the banner is printed.
+    /// Prints a line, or buffers it until the banner is printed.
     fn print(&self, line: String) {
         let mut held = self.0.held.lock().unwrap_or_else(PoisonError::into_inner);
-        match held.as_mut().filter(|lines| lines.len() < MOST_HELD) {
+        match held.as_mut().filter(|lines| lines.len() < MAX_HELD_LINES) {
             Some(lines) => lines.push(line),
             None => console::print(line),
         }
     }
 
-    /// Prints the lines that were held back, and stops holding lines back.
+    /// Prints the buffered lines and stops buffering.
     pub(crate) fn release(&self) {
         let held = self.0.held.lock().unwrap_or_else(PoisonError::into_inner).take();
         held.into_iter().flatten().for_each(console::print);
     }
 
-    /// Changes the level of standard output.
+    /// Changes the log level of standard output.
     pub(crate) fn set_level(&self, level: Level) {
         self.0.console.store(level as u8, Ordering::Relaxed);
         tracing::callsite::rebuild_interest_cache();
@@ -177,18 +178,18 @@ impl Log {
         Level::from_number(self.0.console.load(Ordering::Relaxed))
     }
 
-    /// Returns the most verbose level of standard output and all listeners.
+    /// Returns the most verbose level that standard output or any listener uses.
     fn most_verbose(&self) -> Level {
         self.0.listeners.most_verbose().map_or(self.console(), |level| level.max(self.console()))
     }
 }
 
-/// Layer that formats events as lines.
+/// A `tracing` layer that formats events as log lines.
 struct Printer(Log);
 
 impl<S: Subscriber> Layer<S> for Printer {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
-        // Levels change: a disabled callsite is checked again when the caches are rebuilt.
+        // Levels can change at runtime. A disabled callsite is checked again when the interest cache is rebuilt.
         if self.0.most_verbose().includes(metadata) { Interest::sometimes() } else { Interest::never() }
     }
 
@@ -213,7 +214,7 @@ impl<S: Subscriber> Layer<S> for Printer {
             console::send_to_syslog(severity, &text);
         }
         if shared.listeners.send(event.metadata(), &line) {
-            // A listener has disconnected, so the callsites that only it needed can be disabled.
+            // A listener has disconnected. Disable the callsites that only this listener needed.
             tracing::callsite::rebuild_interest_cache();
         }
     }
@@ -226,10 +227,11 @@ fn text(event: &Event<'_>) -> Option<String> {
     Some(truncate(&redact(&text, &[]), LINE_BYTES).into_owned())
 }
 
-/// Formats a text as a line in Consul's format. The time is in UTC, so that the logs of a cluster agree.
+/// Formats `text` as a log line in Consul's format. The time is in UTC, so that logs from different agents are
+/// comparable.
 fn line(severity: Severity, text: &str) -> String {
     let time = timestamp().trim_end_matches('Z').replace('-', "/").replace('T', " ");
-    // The message may contain untrusted names and output, which must not be able to forge a log line.
+    // The message may contain untrusted names and output. Escape it, so that such text cannot forge a log line.
     format!("    {time} [{}] {}\n", Level::of(severity).name(), one_line(text))
 }
 
@@ -238,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn levels_are_read_in_any_case() {
+    fn levels_are_case_insensitive() {
         assert_eq!(Level::parse("WARN"), Ok(Level::Warn));
         assert_eq!(Level::parse("err"), Ok(Level::Error));
         assert_eq!(
@@ -270,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn event_is_one_line_whatever_is_in_it() {
+    fn event_with_control_characters_stays_on_one_line() {
         let log = Log::new(Level::Error);
         let subscriber = tracing_subscriber::registry().with(Printer(log.clone()));
         tracing::subscriber::with_default(subscriber, || {
@@ -285,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn listeners_have_levels_of_their_own() {
+    fn each_listener_has_its_own_level() {
         // At this level, the test prints nothing.
         let log = Log::new(Level::Error);
         let subscriber = tracing_subscriber::registry().with(Printer(log.clone()));

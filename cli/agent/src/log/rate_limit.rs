@@ -1,4 +1,4 @@
-//! The rate limit for log lines that any client can cause. Each call site has its own budget.
+//! Rate-limits log lines that any client can trigger. Each call site has its own budget.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,7 +11,8 @@ use tracing::{Level, Metadata, debug, warn};
 /// The period after which a budget is reset.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// The number of lines that one call site may log per period, at the default levels and at the debug level.
+/// The number of lines that one call site may log per period. At the debug and trace levels, the limit is `DEBUG_LINES`
+/// instead.
 const LINES: u64 = 20;
 const DEBUG_LINES: u64 = 200;
 
@@ -19,7 +20,7 @@ const DEBUG_LINES: u64 = 200;
 #[derive(Debug, Default)]
 pub(super) struct RateLimit(Arc<Mutex<HashMap<Identifier, Period>>>);
 
-/// The lines of one call site since the start of a period.
+/// The number of lines that one call site has produced in the current period.
 #[derive(Debug)]
 struct Period {
     start: Instant,
@@ -34,7 +35,8 @@ impl RateLimit {
         let mut periods = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let new = || Period { start: Instant::now(), lines: 0 };
         let period = periods.entry(site.callsite()).or_insert_with(new);
-        // A period with suppressed lines ends when they are reported.
+        // If lines were suppressed, the period is not reset here. The thread that reports the suppressed lines ends the
+        // period.
         if period.lines <= limit && period.start.elapsed() >= PERIOD {
             *period = new();
         }
@@ -53,7 +55,7 @@ impl RateLimit {
                 }
             };
             if thread::Builder::new().name("log-limit".to_owned()).spawn(report).is_err() {
-                // The next line tries again.
+                // Reset the count, so that the next log line tries to spawn the thread again.
                 period.lines = limit;
                 return false;
             }

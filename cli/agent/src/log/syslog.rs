@@ -1,4 +1,4 @@
-//! The settings for syslog, and the format of its messages. `console.rs` sends them.
+//! The syslog settings and message format. `console.rs` sends the messages.
 
 use std::path::PathBuf;
 
@@ -17,7 +17,8 @@ const FACILITIES: [(&str, u8); 20] = [
     ("LOCAL5", 21), ("LOCAL6", 22), ("LOCAL7", 23),
 ];
 
-/// The maximum length of a message's text. Common daemons accept 8 KiB, including the header and any escapes.
+/// The maximum length of a message's text in bytes. Common syslog daemons accept 8 KiB, including the header and any
+/// escapes.
 const TEXT_BYTES: usize = 4 << 10;
 
 /// The validated settings for syslog.
@@ -43,7 +44,7 @@ impl Syslog {
 
     /// Formats one datagram. The daemon adds the time and the host name.
     pub(super) fn message(&self, level: Level, text: &str) -> String {
-        // These are Consul's severities, on which existing filter rules rely.
+        // Use the same severities as Consul, because existing filter rules rely on them.
         let severity = match level {
             Level::ERROR => 3,
             Level::WARN => 4,

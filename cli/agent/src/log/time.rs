@@ -1,9 +1,9 @@
-//! Timestamps for the output.
+//! Formats the current time for log lines and statistics.
 
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 
-/// Returns the time in UTC, `2016-12-21T10:30:00.123456Z`.
+/// Returns the current time in UTC, such as `2016-12-21T10:30:00.123456Z`.
 pub(crate) fn timestamp() -> String {
     let mut time = String::new();
     // Writing to a `String` cannot fail.
@@ -11,7 +11,7 @@ pub(crate) fn timestamp() -> String {
     time
 }
 
-/// Returns the time in UTC as Go prints it, `2016-12-21 10:30:00.123456 +0000 UTC`.
+/// Returns the current time in UTC in Go's format, such as `2016-12-21 10:30:00.123456 +0000 UTC`.
 pub(crate) fn go_time() -> String {
     timestamp().replace('T', " ").replace('Z', " +0000 UTC")
 }

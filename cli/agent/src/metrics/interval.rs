@@ -1,4 +1,5 @@
-//! The difference between two readings of the metrics. Consul's JSON and statsd report intervals instead of totals.
+//! Computes the difference between two readings of the metrics. Consul's JSON format and statsd need this difference,
+//! because they report values per interval instead of totals.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -9,7 +10,8 @@ use serde_json::{Map, json};
 use super::table::{Kind, Metric, Snapshot, Value};
 use super::telemetry::Telemetry;
 
-/// The maximum number of durations sent to statsd per series and interval. The sample rate is sent with them.
+/// The maximum number of duration samples per series and interval for statsd. The sample rate is sent along with the
+/// samples.
 const SENT_DURATIONS: usize = 100;
 
 /// The metrics of one interval.
@@ -33,12 +35,13 @@ enum Change {
     Level(f64),
     /// The increase of a counter.
     Rise(f64),
-    /// Completed operations: their count, their total duration and the latest durations, in milliseconds.
+    /// The operations that completed in the interval: their count, their total duration and the most recent durations.
+    /// Durations are in milliseconds.
     Operations { count: u64, sum: f64, latest: Vec<f64> },
 }
 
 impl Interval {
-    /// Subtracts the readings at the start of an interval from those at its end. Histograms are omitted, because
+    /// Subtracts the readings at the start of an interval from the readings at its end. Omits histograms, because the
     /// summaries cover the same durations.
     pub(super) fn between(earlier: &Snapshot, later: &Snapshot, span: Range<SystemTime>) -> Self {
         let earlier: HashMap<_, _> = earlier
@@ -73,7 +76,8 @@ impl Interval {
             match &row.change {
                 Change::Level(value) => gauges.push(json!({ "Name": name, "Value": value, "Labels": labels })),
                 Change::Rise(rise) => {
-                    // An integer counter rises by one per event. Processor time is reported as a single increase.
+                    // An integer counter rises by one per event, so its increase is the number of events. Processor
+                    // time is fractional, and is reported as a single event.
                     let count = if rise.fract() == 0.0 { *rise } else { 1.0 };
                     counters.push(aggregate(count as u64, *rise, &[rise / count.max(1.0)]));
                 }
@@ -162,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn json_has_what_happened_within_the_interval() {
+    fn json_reports_changes_within_the_interval() {
         let expected = json!({
             "Timestamp": "1970-01-01 00:00:00 +0000 UTC",
             "Gauges": [{
@@ -182,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn statsd_gets_plain_names_and_a_share_of_many_durations() {
+    fn statsd_names_are_sanitized_and_durations_are_sampled() {
         let lines = |writes: &[u64]| interval(writes).statsd_lines(&telemetry("").0);
         let expected = [
             "lictor.h1.raft.follower.lag_entries.a_1_c_b.7:35|g",

@@ -1,4 +1,5 @@
-//! The agent's metrics. Requests are counted as they arrive, and all other values are read on demand.
+//! Collects the agent's metrics and exports them to Prometheus, to statsd and as JSON. HTTP requests are counted as
+//! they are served, and all other values are read on demand.
 //!
 //! | file | subject |
 //! |---|---|
@@ -10,8 +11,8 @@
 //! | `interval.rs` | ten-second intervals, for JSON and statsd |
 //! | `statsd.rs` | the statsd sender |
 //!
-//! No label contains text that a client chooses, so clients cannot increase the number of time series beyond the size
-//! of the route table.
+//! Label values never contain client-supplied text. Clients therefore cannot create arbitrarily many time series: the
+//! number is limited by the size of the route table.
 
 mod interval;
 mod readings;
@@ -44,8 +45,8 @@ use crate::blocking::unblock;
 /// Length of an interval, as in Consul.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// The time without a JSON request after which the agent stops computing intervals.
-const UNWANTED_AFTER: Duration = Duration::from_mins(10);
+/// The idle timeout for JSON metrics. If no client requests them for this long, the agent stops computing intervals.
+const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The response to a scrape while Prometheus is disabled. It starts with Consul's wording.
 const NOT_ENABLED: &str = "Prometheus is not enabled since its retention time is not positive: set \
@@ -56,21 +57,21 @@ pub(crate) struct Metrics {
     agent: Handle,
     requests: Requests,
     dns: Arc<dns::Counts>,
-    /// `None` without `auto_encrypt.tls`.
+    /// The certificate that the servers issue to this agent, or `None` if `auto_encrypt.tls` is not set.
     issued: Option<Arc<Issued>>,
     audit: Option<Arc<AuditLog>>,
     backups: Option<SharedStatistics>,
-    /// Set once the HTTP server runs.
+    /// The HTTP server's connections. This field is set once the server is running.
     connections: OnceLock<Connections>,
     data_dir: Option<PathBuf>,
     started: SystemTime,
     telemetry: Mutex<Telemetry>,
-    /// A single permit, so that only one thread scans the store however many clients ask.
-    turn: Arc<Semaphore>,
+    /// A semaphore with one permit, so that concurrent requests scan the store one at a time.
+    scan_permit: Arc<Semaphore>,
     /// The last complete interval, or `None` while intervals are not computed.
     interval: watch::Receiver<Option<Arc<Interval>>>,
-    /// Notified on each JSON request.
-    wanted: Notify,
+    /// Notifies the interval task whenever a client requests JSON metrics.
+    json_requested: Notify,
 }
 
 impl Metrics {
@@ -96,24 +97,24 @@ impl Metrics {
             data_dir,
             started: SystemTime::now(),
             telemetry: Mutex::new(telemetry),
-            turn: Arc::new(Semaphore::new(1)),
+            scan_permit: Arc::new(Semaphore::new(1)),
             interval,
-            wanted: Notify::new(),
+            json_requested: Notify::new(),
         });
         tokio::spawn(Arc::clone(&metrics).make_intervals(publish));
         metrics
     }
 
     /// Adds the hooks that count requests and serve the metrics.
-    pub(crate) fn hooked(self: &Arc<Self>, hooks: Hooks) -> Hooks {
+    pub(crate) fn with_hooks(self: &Arc<Self>, hooks: Hooks) -> Hooks {
         let (counted, asked) = (Arc::clone(self), Arc::clone(self));
         hooks
             .on_served(move |served| counted.requests.count(served))
             .on_metrics(move |format| Arc::clone(&asked).answer(format))
     }
 
-    /// Registers the connections of the HTTP server, which can be created only after the hooks.
-    pub(crate) fn follow(&self, connections: Connections) {
+    /// Registers the HTTP server's connections. This is a separate step, because the server is created after the hooks.
+    pub(crate) fn set_connections(&self, connections: Connections) {
         self.connections.get_or_init(|| connections);
     }
 
@@ -126,7 +127,7 @@ impl Metrics {
         self.telemetry.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Returns the metrics for a client; `None` if the agent has stopped.
+    /// Returns the metrics in the requested format, or `None` if the agent has stopped.
     async fn answer(self: Arc<Self>, format: MetricsFormat) -> Option<MetricsBody> {
         let telemetry = self.telemetry();
         match format {
@@ -135,7 +136,7 @@ impl Metrics {
                 self.gather(move |snapshot| MetricsBody::Prometheus(scrape::text(snapshot, &telemetry))).await
             }
             MetricsFormat::Json => {
-                self.wanted.notify_one();
+                self.json_requested.notify_one();
                 let interval = self.interval.clone().wait_for(Option::is_some).await.ok()?.clone()?;
                 Some(MetricsBody::Json(interval.json(&telemetry)))
             }
@@ -147,11 +148,11 @@ impl Metrics {
         self: &Arc<Self>,
         convert: impl FnOnce(Snapshot) -> T + Send + 'static,
     ) -> Option<T> {
-        let turn = Arc::clone(&self.turn).acquire_owned().await.ok()?;
+        let scan_permit = Arc::clone(&self.scan_permit).acquire_owned().await.ok()?;
         let (agent, metrics) = (self.agent.statistics().await?, Arc::clone(self));
         let read = move || {
             // The thread keeps the permit even if the client disconnects.
-            let _turn = turn;
+            let _permit = scan_permit;
             let backups = metrics.backups.as_ref().map(|statistics| *statistics.lock());
             convert(table::read(&Readings {
                 catalog: agent.raft.map(|_| Catalog::count(agent.view.store())),
@@ -169,9 +170,10 @@ impl Metrics {
         Some(unblock(read).await)
     }
 
-    /// Computes intervals until the agent stops: always if statsd is configured, and otherwise only while clients
-    /// request JSON, so that an unobserved agent stays idle. The first interval after a pause starts where the previous
-    /// one ended.
+    /// Computes intervals until the agent stops.
+    ///
+    /// If statsd is not configured, intervals are computed only while clients request JSON, so that an unmonitored
+    /// agent stays idle. The first interval after a pause starts where the previous interval ended.
     async fn make_intervals(self: Arc<Self>, publish: watch::Sender<Option<Arc<Interval>>>) {
         let mut statsd = self.telemetry().statsd.map(Statsd::new);
         let (mut earlier, mut begin) = (Snapshot::new(), self.started);
@@ -179,12 +181,12 @@ impl Metrics {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut asked: Option<Instant> = None;
         loop {
-            let is_wanted = statsd.is_some() || asked.is_some_and(|asked| asked.elapsed() < UNWANTED_AFTER);
+            let is_wanted = statsd.is_some() || asked.is_some_and(|asked| asked.elapsed() < IDLE_TIMEOUT);
             if !is_wanted {
                 publish.send_replace(None);
             }
             tokio::select! {
-                () = self.wanted.notified() => asked = Some(Instant::now()),
+                () = self.json_requested.notified() => asked = Some(Instant::now()),
                 _ = ticks.tick(), if is_wanted => {
                     let Some(later) = self.gather(|snapshot| snapshot).await else { return };
                     let end = SystemTime::now();

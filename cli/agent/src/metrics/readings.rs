@@ -21,19 +21,19 @@ use crate::backup;
 /// All raw data at one point in time.
 pub(super) struct Readings<'m> {
     pub(super) agent: Statistics,
-    /// `None` on a client agent.
+    /// The object counts of the store, or `None` on a client agent.
     pub(super) catalog: Option<Catalog>,
     pub(super) requests: RequestCounts,
     pub(super) dns: &'m dns::Counts,
-    /// `None` without `auto_encrypt.tls`.
+    /// The certificate that the servers issue to this agent, or `None` if `auto_encrypt.tls` is not set.
     pub(super) issued: Option<&'m Issued>,
-    /// `None` without an audit log.
+    /// The status of the audit log, or `None` if the audit log is disabled.
     pub(super) audit: Option<Health>,
-    /// `None` without scheduled snapshots.
+    /// The statistics of scheduled snapshots, or `None` if they are disabled.
     pub(super) backups: Option<backup::Statistics>,
     pub(super) connections: Option<&'m Connections>,
     pub(super) process: Process,
-    /// `None` without a data directory.
+    /// The disk capacity, or `None` if there is no data directory or its capacity cannot be read.
     pub(super) disk: Option<Disk>,
 }
 
@@ -43,7 +43,7 @@ pub(super) struct Catalog {
     pub(super) nodes: usize,
     pub(super) services: usize,
     pub(super) instances: usize,
-    /// Checks by their state.
+    /// The number of checks that are passing, warning and critical.
     pub(super) checks: [usize; 3],
     pub(super) keys: usize,
     pub(super) tombstones: usize,
@@ -96,7 +96,7 @@ impl Process {
             resident_bytes: number("VmRSS:").map(|kibibytes| kibibytes << 10),
             virtual_bytes: number("VmSize:").map(|kibibytes| kibibytes << 10),
             threads: number("Threads:"),
-            // Listing the directory uses one descriptor.
+            // Listing the directory opens one descriptor, which must not be counted.
             open_files: fs::read_dir("/proc/self/fd").ok().map(|files| files.count().saturating_sub(1)),
             max_files: getrlimit(Resource::Nofile).current,
         }

@@ -8,20 +8,21 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use lictor_http::Served;
 use lictor_runtime::timer::{Timer, Times};
 
-/// Counts of all requests since the start.
+/// The counters of all requests since the agent started.
 #[derive(Debug)]
 pub(super) struct Requests {
     by_number: Box<[OnceLock<Arc<Endpoint>>]>,
-    /// The same counters by method and path. Routes that differ only after a name segment share their counters.
+    /// The same counters as in `by_number`, keyed by method and path. The path is cut off before any key or object
+    /// name. Routes share their counters if they differ only after that name.
     by_labels: Mutex<BTreeMap<[String; 2], Arc<Endpoint>>>,
     refusals: [AtomicU64; Served::REFUSALS.len()],
 }
 
-/// Counts of one method on one path.
+/// The counters for one method and path.
 #[derive(Debug, Default)]
 struct Endpoint {
     timer: Timer,
-    /// Responses with status 200, which are counted without locking.
+    /// The number of responses with status 200. This common case is counted without a lock.
     ok: AtomicU64,
     other_statuses: Mutex<BTreeMap<u16, u64>>,
 }
@@ -31,9 +32,9 @@ struct Endpoint {
 pub(super) struct RequestCounts {
     /// Durations by method and path.
     pub(super) durations: Vec<([String; 2], Times)>,
-    /// Responses by method, path and status.
+    /// The number of responses by method, path and status.
     pub(super) responses: Vec<([String; 3], u64)>,
-    /// Refusals by [`Served::REFUSALS`].
+    /// The number of rejected requests for each reason in [`Served::REFUSALS`].
     pub(super) refusals: [u64; Served::REFUSALS.len()],
 }
 
@@ -59,7 +60,8 @@ impl Requests {
         }
     }
 
-    /// Finds or creates the counters on the first request for a route. Paths use Consul's format: `v1_kv_`.
+    /// Finds or creates a route's counters. Called on the first request for the route. The path label uses Consul's
+    /// format, such as `v1_kv_`.
     fn endpoint_of(&self, served: &Served) -> Arc<Endpoint> {
         let path = served.path.map_or_else(|| "other".to_owned(), |path| format!("v1_{}", path.replace('/', "_")));
         let mut all = self.by_labels.lock().unwrap_or_else(PoisonError::into_inner);

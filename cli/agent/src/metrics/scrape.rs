@@ -1,4 +1,4 @@
-//! Metrics for Prometheus: totals since the start.
+//! Formats the metrics for Prometheus, as totals since the agent started.
 
 use lictor_runtime::timer::Times;
 use prometheus::TextEncoder;
@@ -10,7 +10,7 @@ use super::telemetry::Telemetry;
 /// Quantiles of a summary, as in Consul.
 const QUANTILES: [f64; 3] = [0.5, 0.9, 0.99];
 
-/// Returns the metrics in the text format.
+/// Returns the metrics in the Prometheus text format.
 pub(super) fn text(snapshot: Snapshot, telemetry: &Telemetry) -> String {
     let families = snapshot.into_iter().filter(|(_, all)| !all.is_empty()).filter_map(|(metric, all)| {
         let mut family = MetricFamily::default();
@@ -61,7 +61,7 @@ fn converted(metric: &Metric, Series { labels, value }: Series) -> proto::Metric
     series
 }
 
-/// Returns a summary in milliseconds. As in Consul, the quantiles are NaN if there was no recent operation.
+/// Returns a summary in milliseconds. As in Consul, the quantiles are NaN if no operation has completed recently.
 fn summary(Times { histogram, mut recent }: Times) -> proto::Summary {
     recent.sort_unstable_by(f64::total_cmp);
     let quantiles = QUANTILES.map(|share| {
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn name_of_a_server_stays_in_its_label() {
+    fn special_characters_in_labels_and_names_are_escaped() {
         let lag = series(&["a\"} 1\nforged\\", "7"], 3_u64);
         let expected = r#"lictor_raft_follower_lag_entries{follower="a\"} 1\nforged\\",id="7"} 3"#;
         assert_eq!(samples("lictor.raft.follower.lag_entries", lag), [expected]);

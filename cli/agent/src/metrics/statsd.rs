@@ -14,10 +14,10 @@ const DATAGRAM_BYTES: usize = 1400;
 /// The timeout for resolving the server and sending to it.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Sender to one server.
+/// A client that sends metrics to one statsd server.
 #[derive(Debug)]
 pub(super) struct Statsd {
-    /// Host and port.
+    /// The host and port of the server.
     address: String,
     is_failing: bool,
 }
@@ -37,7 +37,8 @@ impl Statsd {
         }
     }
 
-    /// Resolves the server again, because its address may have changed, and sends the lines.
+    /// Resolves the server's host name and sends the lines. The name is resolved each time, because the address may
+    /// change.
     async fn try_send(&self, lines: &[String]) -> io::Result<()> {
         // Prefer IPv4: `localhost` resolves to both families, and statsd listens on IPv4 by default.
         let server =
@@ -70,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn datagrams_have_whole_lines() {
+    fn lines_are_not_split_across_datagrams() {
         let lines = [699, 699, 1, 2000, 1].map(|length| "a".repeat(length));
         assert_eq!(datagrams(&lines).iter().map(String::len).collect::<Vec<_>>(), [DATAGRAM_BYTES, 2, 2001, 2]);
     }

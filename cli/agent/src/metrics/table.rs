@@ -1,5 +1,5 @@
-//! The table of all metrics. A metric that Consul also has keeps Consul's name and kind, with times in milliseconds.
-//! The other metrics follow Prometheus' naming conventions, with times in seconds.
+//! The table of all metrics. Metrics that also exist in Consul keep Consul's name and kind, and report times in
+//! milliseconds. The other metrics follow Prometheus' naming conventions, and report times in seconds.
 
 use lictor_core::agent::Operation;
 use lictor_core::api::operator::ServerHealth;
@@ -21,13 +21,13 @@ pub(super) enum Kind {
     Histogram,
 }
 
-/// Row of the table.
+/// The definition of one metric.
 #[derive(Debug)]
 pub(super) struct Metric {
     pub(super) kind: Kind,
     /// The dotted name, as used by JSON, statsd and `prefix_filter`.
     pub(super) name: &'static str,
-    /// Names of its labels, separated by spaces.
+    /// The label names, separated by spaces.
     labels: &'static str,
     read: fn(&Readings<'_>) -> Vec<Series>,
     /// The description for users.
@@ -49,11 +49,11 @@ pub(super) enum Value {
     Times(Times),
 }
 
-/// All metrics at one point in time. A metric that does not apply to this agent, such as a leader metric on a follower,
-/// has no series.
+/// All metrics at one point in time. A metric has no series if it does not apply to this agent. For example, a follower
+/// has no series for the leader's metrics.
 pub(super) type Snapshot = Vec<(&'static Metric, Vec<Series>)>;
 
-/// All metrics by subject.
+/// All metrics, grouped by subject.
 #[rustfmt::skip]
 static SUBJECTS: &[(&str, &[Metric])] = &[
     ("Servers", &[
@@ -62,11 +62,13 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Gauge, "lictor.raft.has_leader", "", |r| maybe(r.agent.raft.map(|raft| raft.leader.is_some())),
             "1 if this server knows the current leader, otherwise 0."),
         row(Gauge, "consul.autopilot.healthy", "", |r| maybe(r.agent.health.as_ref().map(|health| health.healthy)),
-            "1 if all servers are healthy, otherwise 0. Reported only by the leader."),
+            "1 if autopilot, the leader's monitor of server health, considers all servers healthy, otherwise 0. \
+             Reported only by the leader."),
         row(Gauge, "consul.autopilot.failure_tolerance", "", |r| maybe(r.agent.health.as_ref().map(|health| health.failure_tolerance)),
-            "Number of voters that can fail without stopping writes. Reported only by the leader."),
+            "Number of additional voters that can fail while the cluster still accepts writes. Reported only by the \
+             leader."),
         row(Gauge, "lictor.raft.follower.healthy", "follower id", |r| followers(r, |follower, _| follower.healthy),
-            "1 if autopilot, the leader's monitor of server health, considers the follower healthy, otherwise 0. \
+            "1 if autopilot considers the follower healthy, otherwise 0. The labels are the follower's name and ID. \
              Reported only by the leader."),
         row(Gauge, "lictor.raft.follower.lag_entries", "follower id", |r| followers(r, |follower, last| last.saturating_sub(follower.last_index.0)),
             "Number of entries in the leader's log that the follower has not yet written to disk. Reported only by the \
@@ -86,10 +88,10 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
     ]),
     ("Replication", &[
         row(Counter, "consul.raft.replication.appendEntries.logs", "peer_id", |r| replication(r, |to| to.entries),
-            "Number of log entries that this leader has sent to the follower."),
+            "Number of log entries that this leader has sent to the follower whose ID is `peer_id`."),
         row(Summary, "consul.raft.replication.appendEntries.rpc", "peer_id", |r| replication(r, |to| to.appends.clone()),
-            "Time from sending an append request to receiving the follower's reply. This is a sample: while one \
-             request is being timed, others are not."),
+            "Time from sending an append request to receiving the follower's reply. Only one request is timed at a \
+             time, so requests that overlap with it are not measured."),
         row(Summary, "consul.raft.replication.heartbeat", "peer_id", |r| replication(r, |to| to.heartbeats.clone()),
             "Time from sending a heartbeat to receiving the follower's reply."),
         row(Summary, "consul.raft.rpc.appendEntries", "", |r| of_server(r, r.agent.activity.appends.clone()),
@@ -111,20 +113,20 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Gauge, "consul.raft.applied_index", "", |r| maybe(r.agent.raft.map(|raft| raft.applied.0)),
             "Index of the last log entry that has been applied to the state store."),
         row(Summary, "consul.raft.commitTime", "", |r| of_server(r, r.agent.commits.clone()),
-            "Time from proposing an entry to committing it, on the leader. This is a sample: while one entry is being \
-             timed, others are not."),
+            "Time from proposing an entry to committing it, on the leader. Only one entry is timed at a time, so \
+             entries that overlap with it are not measured."),
         row(Histogram, "lictor.raft.commit_duration_seconds", "", |r| of_server(r, r.agent.commits.clone()),
             "Time from proposing an entry to committing it, on the leader."),
         row(Summary, "consul.raft.leader.dispatchLog", "", |r| of_server(r, r.agent.writes.clone()),
-            "Time to write a batch of log entries and sync it to disk, on leaders and followers. This is a sample: \
-             while one write is being timed, others are not."),
+            "Time to write a batch of log entries and sync it to disk. Despite the name, followers also report this \
+             metric. Only one write is timed at a time, so writes that overlap with it are not measured."),
         row(Histogram, "lictor.disk.write_duration_seconds", "", |r| of_server(r, r.agent.writes.clone()),
             "Time to write a batch of log entries and sync it to disk."),
         row(Counter, "lictor.raft.snapshots_total", "event", snapshots,
-            "Number of raft snapshots that this server has `taken`, `sent` to a follower, or `installed` from a \
-             leader."),
+            "Number of raft snapshots, by `event`: `taken` by this server, `sent` to a follower, or `installed` from \
+             a leader."),
         row(Gauge, "lictor.disk.full", "", |r| of_server(r, r.agent.totals.is_disk_full),
-            "1 while the disk is too full to write the log, otherwise 0."),
+            "1 while the server cannot write its raft log because the disk is full, otherwise 0."),
         row(Gauge, "lictor.disk.free_bytes", "", |r| maybe(r.disk.map(|disk| disk.free_bytes)),
             "Free space on the file system that contains the data directory."),
         row(Gauge, "lictor.disk.size_bytes", "", |r| maybe(r.disk.map(|disk| disk.size_bytes)),
@@ -132,33 +134,33 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
     ]),
     ("State store (servers only)", &[
         row(Gauge, "consul.state.nodes", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.nodes)),
-            "Number of nodes in the catalog."),
+            "Number of nodes (machines) in the catalog, the cluster's registry of nodes, services and health checks."),
         row(Gauge, "consul.state.services", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.services)),
             "Number of distinct service names in the catalog."),
         row(Gauge, "consul.state.service_instances", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.instances)),
             "Number of service instances in the catalog."),
         row(Gauge, "consul.consul.state.nodes", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.nodes)),
-            "Number of nodes in the catalog. This is the metric name that Consul 1.10 uses."),
+            "Same as `consul.state.nodes`, under the name that Consul 1.10 uses."),
         row(Gauge, "consul.consul.state.services", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.services)),
-            "Number of distinct service names in the catalog. This is the metric name that Consul 1.10 uses."),
+            "Same as `consul.state.services`, under the name that Consul 1.10 uses."),
         row(Gauge, "consul.consul.state.service_instances", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.instances)),
-            "Number of service instances in the catalog. This is the metric name that Consul 1.10 uses."),
+            "Same as `consul.state.service_instances`, under the name that Consul 1.10 uses."),
         row(Gauge, "lictor.catalog.checks", "state", |r| by(CHECK_STATES, r.catalog.iter().flat_map(|all| all.checks)),
             "Number of health checks in the catalog, by state: `passing`, `warning` or `critical`."),
         row(Gauge, "consul.state.kv_entries", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.keys)),
             "Number of keys in the key-value store."),
         row(Gauge, "lictor.store.tombstones", "", |r| maybe(r.catalog.map(|all| all.tombstones)),
-            "Number of tombstones. A tombstone records a deletion, so that the `X-Consul-Index` of a query never \
-             decreases."),
+            "Number of tombstones. A tombstone records the raft index of a deletion. Without tombstones, a query's \
+             index (`X-Consul-Index`) would decrease when the newest entry in its result is deleted."),
         row(Gauge, "lictor.store.sessions", "", |r| maybe(r.catalog.map(|all| all.sessions)),
-            "Number of sessions."),
+            "Number of sessions. Applications use sessions to hold locks."),
         row(Gauge, "consul.session_ttl.active", "", |r| maybe(r.agent.health.as_ref().and(r.catalog).map(|all| all.sessions_with_ttl)),
             "Number of sessions that have a TTL. Reported only by the leader."),
         row(Gauge, "lictor.store.tokens", "", |r| maybe(r.catalog.map(|all| all.tokens)),
             "Number of ACL tokens."),
         row(Counter, "lictor.acl.replication_failures_total", "", |r| one(r.agent.totals.replication_failures),
-            "Number of times that this server, as the leader, failed to replicate ACL tokens from the primary \
-             datacenter."),
+            "Number of times that this server, as the leader, failed to copy ACL tokens from the primary datacenter, \
+             where the tokens are managed."),
     ]),
     ("Local services and checks", &[
         row(Gauge, "lictor.services", "", |r| one(r.agent.services),
@@ -174,30 +176,36 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Gauge, "consul.members.clients", "datacenter", |r| of_datacenter(r, Some(r.agent.lan.members[0] - r.agent.lan.live_servers)),
             "Number of live client agents in this datacenter."),
         row(Gauge, "lictor.gossip.members", "pool state", |r| pools(r, |pool| by(MEMBER_STATES, pool.members)),
-            "Number of gossip members, by pool (`lan` or `wan`) and state (`alive`, `leaving`, `left` or `failed`)."),
+            "Number of members (agents that monitor each other by gossip), by pool and state. The `lan` pool contains \
+             the agents of this datacenter, and the `wan` pool contains the servers of all datacenters. The state is \
+             `alive`, `leaving`, `left` or `failed`."),
         row(Counter, "consul.serf.member.join", "", |r| one(r.agent.totals.members_joined),
             "Number of times that a member joined or rejoined."),
         row(Counter, "consul.serf.member.update", "", |r| one(r.agent.totals.members_updated),
-            "Number of times that a member changed its tags or its address."),
+            "Number of times that a member changed its address or its tags (the metadata that it announces by \
+             gossip)."),
         row(Counter, "consul.serf.member.failed", "", |r| one(r.agent.totals.members_failed),
             "Number of times that a member failed."),
         row(Counter, "consul.serf.member.left", "", |r| one(r.agent.totals.members_left),
             "Number of times that a member left."),
         row(Counter, "consul.serf.events", "", |r| one(r.agent.totals.user_events),
-            "Number of user events that this agent has received."),
+            "Number of user events that this agent has received. A user event is a message that an application \
+             broadcasts to the agents."),
         row(Gauge, "consul.memberlist.health.score", "", |r| one(u64::from(r.agent.lan.health)),
-            "Local health score of this agent. 0 is healthy. A higher score means that this agent appears to be slow \
-             or to have network problems."),
+            "This agent's estimate of its own health, based on gossip. 0 is healthy. A higher score suggests that \
+             this agent is slow or has network problems."),
         row(Counter, "lictor.gossip.refutations_total", "", |r| one(r.agent.totals.refutations),
-            "Number of times that another member reported this agent as failed and this agent refuted the report."),
+            "Number of times that another member reported this agent as suspect or failed, and this agent responded \
+             by announcing that it is alive."),
         row(Counter, "lictor.gossip.failed_probes_total", "pool", |r| pools(r, |pool| one(pool.counters.probes_failed)),
-            "Number of probes of other members that got no response."),
+            "Number of unanswered probes. This agent sends probes to check that other members are alive."),
         row(Gauge, "lictor.gossip.queued_broadcasts", "pool", |r| pools(r, |pool| one(pool.queued)),
-            "Number of user events and join or leave announcements that are queued for broadcast."),
+            "Number of messages that are waiting to be broadcast. User events, join announcements and leave \
+             announcements are counted."),
         row(Counter, "lictor.gossip.dropped_total", "pool reason", |r| pools(r, dropped),
-            "Number of dropped gossip messages, by reason: `malformed`, `version` (different protocol version), `pool` \
-             (meant for a different gossip pool), `key` (wrong or missing encryption key), `unexpected`, or `limit` (a \
-             limit was exceeded)."),
+            "Number of dropped gossip messages, by reason: `malformed`, `version` (different protocol version), \
+             `pool` (meant for a different gossip pool), `key` (wrong or missing encryption key), `unexpected` (such \
+             as an unsolicited reply), or `limit` (such as a full queue or too many members)."),
         row(Counter, "lictor.rpc.dropped_total", "", |r| one(r.agent.totals.dropped_messages),
             "Number of messages from other agents that were dropped because they were corrupt, used a different \
              protocol version, or came from a different cluster."),
@@ -205,24 +213,26 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
     ("HTTP", &[
         row(Counter, "lictor.http.requests_total", "method path status", |r| each(r.requests.responses.clone()),
             "Number of completed requests. The `path` label names the endpoint, such as `v1_kv_` for `/v1/kv/<key>`. \
-             It is `other` for the web UI and for unknown paths."),
+             The label is `other` for the web UI and for unknown paths."),
         row(Summary, "consul.api.http", "method path", |r| each(r.requests.durations.clone()),
-            "Time until the response headers are ready, including the time that blocking queries wait."),
+            "Time from receiving a request until its response headers are ready. For a blocking query (a read that \
+             waits for a change), this includes the wait."),
         row(Histogram, "lictor.http.request_duration_seconds", "method path", |r| each(r.requests.durations.clone()),
-            "Time until the response headers are ready, including the time that blocking queries wait."),
+            "Time from receiving a request until its response headers are ready. For a blocking query (a read that \
+             waits for a change), this includes the wait."),
         row(Counter, "lictor.http.refusals_total", "reason", refusals,
-            "Number of rejected requests, by reason: `denied`, `unknown_token`, `too_large`, `overloaded`, \
-             `no_leader`, `disk_full`, `not_upgraded` (a feature requires newer servers), or `connections` (too many \
-             open connections)."),
+            "Number of rejected requests, by reason: `denied` (missing permission), `unknown_token`, `too_large`, \
+             `overloaded`, `no_leader`, `disk_full`, `not_upgraded` (a feature requires newer servers), or \
+             `connections` (too many open connections)."),
         row(Gauge, "lictor.http.connections", "", |r| maybe(r.connections.map(Connections::open)),
             "Number of open HTTP connections."),
         row(Gauge, "lictor.http.max_connections", "", |r| maybe(r.connections.map(Connections::limit)),
-            "Maximum number of open HTTP connections."),
+            "Limit on the number of open HTTP connections."),
         row(Gauge, "consul.rpc.queries_blocking", "", |r| one(r.agent.blocked_queries),
-            "Number of blocking queries that are waiting for a change on this agent."),
+            "Number of blocking queries that this agent is holding until their result changes."),
         row(Gauge, "lictor.open_calls", "", |r| one(r.agent.open_calls),
-            "Number of requests in progress, including requests that were forwarded to another agent. Blocking \
-             queries that are waiting for a change on this agent are not counted."),
+            "Number of requests in progress, including requests that were forwarded to another agent. The blocking \
+             queries that `consul.rpc.queries_blocking` counts are excluded."),
     ]),
     ("Writes (measured on the leader)", &[
         row(Summary, "consul.kvs.apply", "", |r| operation(r, Operation::Kv),
@@ -234,7 +244,8 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Summary, "consul.session.renew", "", |r| operation(r, Operation::Renew),
             "Time to renew a session."),
         row(Summary, "consul.catalog.register", "", |r| operation(r, Operation::Register),
-            "Time to apply a catalog registration, whether it comes from an agent or from the API."),
+            "Time to apply a catalog registration, whether an agent is syncing its own services or an application has \
+             called the catalog API."),
         row(Summary, "consul.catalog.deregister", "", |r| operation(r, Operation::Deregister),
             "Time to apply a catalog deregistration."),
         row(Summary, "consul.acl.apply", "", |r| operation(r, Operation::Acl),
@@ -242,8 +253,9 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
     ]),
     ("ACL tokens and RPCs to servers", &[
         row(Summary, "consul.acl.ResolveToken", "", |r| one(r.agent.activity.token_resolutions.clone()),
-            "Time that a request waited for the agent to look up its ACL token. The time is 0 if the agent already \
-             had the token. Reads that a server answers directly from memory are not counted."),
+            "Time that a request waited while the agent looked up the request's ACL token. The time is 0 if the token \
+             was already in the agent's state store or cache. Reads that a server answers directly from memory are \
+             not counted."),
         row(Counter, "consul.acl.token.cache_hit", "", |r| count(r, Operation::TokenKnown),
             "Number of ACL token lookups that were answered from this agent's state store or cache."),
         row(Counter, "consul.acl.token.cache_miss", "", |r| count(r, Operation::TokenFetched),
@@ -255,18 +267,20 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
             "Number of RPCs that failed because no server or leader responded, or because the leader could not \
              commit."),
         row(Counter, "consul.client.rpc.exceeded", "", |r| count(r, Operation::RpcExceeded),
-            "Number of RPCs that were rejected because they exceeded a rate limit, too many requests were in \
-             progress, or the leader had too many uncommitted writes."),
+            "Number of RPCs that were rejected for one of three reasons: a rate limit was exceeded, too many requests \
+             were in progress, or the leader had too many uncommitted writes."),
         row(Counter, "consul.rpc.rate_limit.exceeded", "limit_type mode", rates_exceeded,
-            "Number of requests that exceeded this server's `limits.request_limits`. `limit_type` is `global/read` or \
-             `global/write`, and `mode` is `enforcing` (rejected) or `permissive` (served)."),
+            "Number of requests that exceeded the rate limits in this server's `limits.request_limits` setting. \
+             `limit_type` is `global/read` or `global/write`, and `mode` is `enforcing` (rejected) or `permissive` \
+             (served)."),
     ]),
     ("DNS", &[
         row(Counter, "lictor.dns.questions_total", "kind code", |r| each(r.dns.all().into_iter().map(|(kind, code, count)| ([kind, code], count))),
-            "Number of DNS queries, by response code and kind: `node`, `service`, `query` (prepared query), `reverse` \
-             (reverse lookup), `domain` (the domain itself), `elsewhere` (a name outside the domain), or `malformed`."),
+            "Number of DNS queries, by response code and kind. The kind is `node`, `service`, `query` (a prepared \
+             query, which is a stored service lookup), `reverse` (reverse lookup), `domain` (the agent's DNS domain \
+             itself, such as `consul`), `elsewhere` (a name outside that domain), or `malformed`."),
         row(Summary, "consul.dns.domain_query", "node", |r| of_node(r, r.dns.own.read()),
-            "Time to answer a query for a name in the agent's domain."),
+            "Time to answer a query for a name in the agent's DNS domain. The `node` label is this agent's name."),
         row(Summary, "consul.dns.ptr_query", "node", |r| of_node(r, r.dns.reverse.read()),
             "Time to answer a reverse lookup."),
         row(Histogram, "lictor.dns.question_duration_seconds", "domain",
@@ -276,16 +290,16 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
     ]),
     ("Certificates", &[
         row(Gauge, "lictor.auto_encrypt.expiry_seconds", "", |r| maybe(r.issued.map(|issued| issued.time_left().as_secs())),
-            "Time until the certificate from the servers expires, or 0 if there is no valid one. Reported only by client \
-             agents with `auto_encrypt.tls`."),
+            "Time until this agent's TLS certificate expires, or 0 if the agent has no valid certificate. Reported \
+             only by client agents that get their certificate from the servers (`auto_encrypt.tls`)."),
         row(Counter, "lictor.auto_encrypt.failures_total", "", |r| maybe(r.issued.map(Issued::failures)),
-            "Number of attempts in which every known server failed to issue a certificate to this client agent."),
+            "Number of times that this client agent asked every known server for a certificate and received none."),
     ]),
     ("Audit log", &[
         row(Counter, "lictor.audit.records_total", "", |r| maybe(r.audit.as_ref().map(|audit| audit.written)),
             "Number of lines written to the audit log."),
         row(Counter, "lictor.audit.lost_records_total", "", |r| maybe(r.audit.as_ref().map(|audit| audit.lost)),
-            "Number of audit records that were dropped because the queue was full."),
+            "Number of audit records that were dropped because too many records were already waiting to be written."),
         row(Gauge, "lictor.audit.queued_bytes", "", |r| maybe(r.audit.as_ref().map(|audit| audit.queued_bytes)),
             "Size of the audit records that are not yet on disk."),
         row(Gauge, "lictor.audit.failing", "", |r| maybe(r.audit.as_ref().map(|audit| audit.failure.is_some())),
@@ -293,9 +307,11 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
     ]),
     ("Scheduled snapshots (servers only)", &[
         row(Gauge, "lictor.backup.age_seconds", "", |r| maybe(r.backups.and_then(|backups| backups.age()).map(|age| age.as_secs_f64())),
-            "Age of the newest verified snapshot on any server of the datacenter. Absent until there is one."),
+            "Age of the datacenter's newest scheduled snapshot, whichever server saved it. Only snapshots that passed \
+             verification count. The metric is absent until the first such snapshot exists."),
         row(Gauge, "lictor.backup.failing", "", |r| maybe(r.backups.map(|backups| backups.is_failing)),
-            "1 from a failure on this server until any server has saved a newer snapshot, otherwise 0."),
+            "1 if a scheduled snapshot has failed on this server and no server has saved a newer one since, otherwise \
+             0."),
         row(Counter, "lictor.backup.attempts_total", "result", |r| by(["saved", "failed"], r.backups.iter().flat_map(|all| [all.saved, all.failed])),
             "Number of scheduled snapshots that this server has attempted, by result: `saved` or `failed`."),
     ]),
@@ -368,14 +384,14 @@ values! {
     Times: |times| Self::Times(times);
 }
 
-/// Creates one series for each pair of label values and value.
+/// Creates one series for each `(labels, value)` pair.
 fn each<L: Into<String>, V: Into<Value>, const N: usize>(all: impl IntoIterator<Item = ([L; N], V)>) -> Vec<Series> {
     all.into_iter()
         .map(|(labels, value)| Series { labels: labels.map(Into::into).into(), value: value.into() })
         .collect()
 }
 
-/// Creates one series for each value of a single label.
+/// Creates the series of a metric that has a single label, by pairing `labels` with `values`.
 fn by<V: Into<Value>, const N: usize>(labels: [&str; N], values: impl IntoIterator<Item = V>) -> Vec<Series> {
     each(labels.into_iter().map(|label| [label]).zip(values))
 }
@@ -425,8 +441,8 @@ fn replication<V: Into<Value>>(readings: &Readings<'_>, value: fn(&Replication) 
     each(readings.agent.activity.replication.iter().map(|(id, follower)| ([id.0.to_string()], value(follower))))
 }
 
-/// Creates one series for each follower of this leader. `value` also receives the last index of the leader's log. The
-/// ID is a label, because a server and its replacement may have the same name.
+/// Creates one series for each follower of this leader. The `value` function also receives the last index of the
+/// leader's log. The labels include the ID, because a server and its replacement may have the same name.
 fn followers<V: Into<Value>>(readings: &Readings<'_>, value: fn(&ServerHealth, u64) -> V) -> Vec<Series> {
     let last = readings.agent.raft.map_or(0, |raft| raft.last.index.0);
     let followers = readings.agent.health.iter().flat_map(|health| &health.servers).filter(|server| !server.leader);
@@ -483,7 +499,7 @@ pub(super) mod tests {
     use super::*;
     use crate::metrics::scrape;
 
-    /// The line of the reference page after which the generated tables start.
+    /// The marker line in the reference page. The generated tables start after this line.
     const MARK: &str =
         "<!-- From cli/agent/src/metrics/table.rs, by LICTOR_WRITE=1 cargo test -p lictor-agent reference -->\n";
 
@@ -495,7 +511,8 @@ pub(super) mod tests {
         Series { labels: labels.iter().map(|label| (*label).to_owned()).collect(), value: value.into() }
     }
 
-    /// Returns operations with the given durations in seconds, which count as recent however slowly the test runs.
+    /// Returns timer readings with the given durations in seconds. The durations count as recent even if the test runs
+    /// slowly.
     pub(in crate::metrics) fn times(seconds: impl IntoIterator<Item = u64>) -> Times {
         let (timer, end) = (Timer::default(), Instant::now() + Duration::from_hours(1));
         seconds.into_iter().for_each(|seconds| timer.record(Duration::from_secs(seconds), end));
@@ -533,9 +550,9 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn guide_alerts_and_dashboard_name_metrics_that_exist() {
+    fn guide_alerts_and_dashboard_use_only_existing_metrics() {
         let names: BTreeSet<String> = all().map(|metric| scrape::name(metric.name)).collect();
-        assert_eq!(names.len(), all().count(), "two metrics have one name");
+        assert_eq!(names.len(), all().count(), "two metrics have the same Prometheus name");
         for file in ["guide/monitoring.md", "guide/monitoring/alerts.yml", "guide/monitoring/dashboard.json"] {
             let text = fs::read_to_string(docs(file)).unwrap();
             let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');

@@ -3,7 +3,7 @@
 use super::table::{Kind, Metric};
 use crate::settings::PartialConfig;
 
-/// Settings of the metrics.
+/// The validated `telemetry` settings.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Telemetry {
     pub(super) serves_prometheus: bool,
@@ -11,7 +11,8 @@ pub(crate) struct Telemetry {
     pub(super) statsd: Option<String>,
     /// The prefix that replaces `consul` in metric names.
     prefix: String,
-    /// The host name that is inserted after the prefix of gauge names, except for Prometheus.
+    /// The host name, which is inserted into each gauge's name after the prefix. Prometheus metric names never include
+    /// the host name.
     host_name: Option<String>,
     pub(super) filter: Filter,
 }
@@ -19,7 +20,7 @@ pub(crate) struct Telemetry {
 /// A filter on the prefixes of metric names.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Filter {
-    /// Prefixes, each with whether it is blocked.
+    /// The filter rules as `(prefix, is_blocked)` pairs.
     rules: Vec<(String, bool)>,
     blocks_others: bool,
 }
@@ -45,8 +46,8 @@ impl Telemetry {
         })
     }
 
-    /// Returns the dotted name of a metric, or `None` if the filter blocks it. The longest matching rule wins, and a
-    /// blocking rule wins a tie.
+    /// Returns the dotted name of a metric, or `None` if the filter blocks the metric. The longest matching rule
+    /// applies. If two rules are equally long, the blocking rule applies.
     pub(super) fn name(&self, metric: &Metric) -> Option<String> {
         let name = match metric.name.strip_prefix("consul.") {
             Some(rest) => format!("{}.{rest}", self.prefix),
@@ -71,16 +72,16 @@ impl Telemetry {
 pub(super) mod tests {
     use super::*;
     use crate::metrics::table::tests::named;
-    use crate::settings::files::read_pieces;
+    use crate::settings::files::read_hcl_fragments;
 
-    /// Returns the settings of an agent on the host `h1`, and the warnings.
+    /// Parses the settings for an agent on the host `h1`. Returns the settings and the warnings.
     pub(in crate::metrics) fn telemetry(hcl: &str) -> (Telemetry, Vec<String>) {
-        let mut files = read_pieces(&[format!("telemetry {{ {hcl} }}")]).unwrap();
+        let mut files = read_hcl_fragments(&[format!("telemetry {{ {hcl} }}")]).unwrap();
         (Telemetry::of(&files.config, "h1".to_owned(), &mut files.warnings).unwrap(), files.warnings)
     }
 
     #[test]
-    fn longest_rule_decides() {
+    fn longest_matching_rule_wins() {
         let names = ["consul.raft.apply", "consul.raft.last_index", "consul.kvs.apply", "lictor.checks"];
         let shown = |hcl| names.map(|name| telemetry(hcl).0.name(named(name)).is_some());
         assert_eq!(shown(""), [true; 4]);
@@ -91,7 +92,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn only_gauges_have_the_host_in_their_names() {
+    fn only_gauge_names_include_the_host() {
         let names = ["consul.raft.last_index", "lictor.checks", "consul.raft.apply"];
         let named = |hcl| names.map(|name| telemetry(hcl).0.name_on_host(named(name)).unwrap());
         assert_eq!(

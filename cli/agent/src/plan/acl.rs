@@ -1,4 +1,5 @@
-//! Access control settings, from the keys of Consul 0.7 and from the `acl` object of later releases.
+//! Builds the engine's ACL configuration. The settings come from the `acl_*` keys of Consul 0.7 and from the `acl`
+//! object of later releases.
 
 use lictor_core::acl::Enforced;
 use lictor_core::config::{Acl, DefaultPolicy, DownPolicy};
@@ -6,17 +7,17 @@ use lictor_core::config::{Acl, DefaultPolicy, DownPolicy};
 use crate::plan::validate::datacenter;
 use crate::settings::PartialConfig;
 
-/// Error for an invalid name of the ACL datacenter.
+/// The error for an invalid ACL datacenter name.
 const INVALID_DATACENTER: &str = "ACL datacenter must be alpha-numeric with underscores and hypens only";
 
-/// The error for a server that denies by default but has access control disabled.
+/// The error that a server reports if its default policy is `deny` but access control is disabled.
 const UNPROTECTED: &str = "acl_default_policy is \"deny\", but access control is disabled, so every request would be \
                            allowed. To enable access control, set acl.enabled to true, or set acl_datacenter to the \
                            datacenter that stores the ACL tokens. To run without access control, set acl.enabled to \
                            false";
 
-/// Builds the ACL configuration for an agent in the datacenter `own`. If access control is disabled, a server rejects a
-/// default policy of `deny`, and other ineffective ACL settings cause warnings.
+/// Builds the ACL configuration for an agent in the datacenter `own`. If access control is disabled, a default policy
+/// of `deny` is an error on a server. Other ACL settings that have no effect cause only warnings.
 pub(crate) fn plan(
     config: &PartialConfig,
     own: &str,
@@ -42,7 +43,7 @@ pub(crate) fn plan(
         dns_token: given(&config.acl_dns_token),
         config_file_token: given(&config.acl_config_file_token),
         enforced: Enforced {
-            // Users of the `acl` object expect the behaviour of the releases that introduced it.
+            // Users of the `acl` object expect the behaviour of the Consul releases that introduced that object.
             version_8: config.acl_enforce_version_8.unwrap_or(config.acl_enabled == Some(true)),
             key_list: config.acl_enable_key_list_policy()?,
         },
@@ -125,7 +126,8 @@ mod tests {
     use super::*;
     use crate::settings::ParsedFile;
 
-    /// Returns the core's configuration and the warnings for the file of a client agent in the datacenter dc1.
+    /// Applies the settings in `object` to a client agent in `dc1`. Returns the resulting ACL configuration and the
+    /// warnings.
     fn planned(object: &Value) -> Result<(Acl, String), String> {
         planned_for(false, object)
     }
@@ -139,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn both_forms_mean_the_same() {
+    fn legacy_keys_and_acl_object_are_equivalent() {
         let older = json!({
             "acl_datacenter": "DC1", "acl_default_policy": "deny", "acl_down_policy": "allow", "acl_master_token": "m",
             "acl_token": "t", "acl_agent_token": "a", "acl_ttl": "20s", "acl_enforce_version_8": true,
@@ -182,7 +184,7 @@ mod tests {
         }
         assert_eq!(datacenter(json!({ "acl": { "enabled": true }, "primary_datacenter": "DC2" })), Some("dc2".into()));
         assert_eq!(datacenter(json!({ "primary_datacenter": "dc2" })), None);
-        // A contradiction enables it rather than leaving the cluster open by mistake.
+        // Contradictory settings enable access control, so that a mistake does not leave the cluster open.
         assert_eq!(datacenter(json!({ "acl": { "enabled": false }, "acl_datacenter": "dc1" })), Some("dc1".into()));
     }
 
@@ -203,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn mistyped_tokens_are_not_printed() {
+    fn tokens_of_the_wrong_type_are_not_printed() {
         for key in ["acl_master_token", "acl_token", "acl_agent_token", "encrypt"] {
             let error = planned(&json!({ key: 271_828 })).unwrap_err();
             assert!(!error.contains("271828") && error.contains(&format!("'{key}'")), "{error}");
@@ -211,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn checks_are_guarded_only_where_nobody_is_allowed_by_default() {
+    fn checks_are_protected_only_with_enforced_default_deny() {
         let guards = |object: Value| planned(&object).unwrap().0.guards_checks();
         assert!(guards(json!({ "acl": { "enabled": true, "default_policy": "deny" } })));
         for open in [

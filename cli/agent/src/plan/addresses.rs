@@ -10,7 +10,7 @@ use nix::unistd::{Group, User};
 
 use crate::settings::{AddressTemplate, PartialConfig};
 
-/// Address on which the API is served.
+/// An address on which the HTTP API is served.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Address {
     Tcp(SocketAddr),
@@ -43,7 +43,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// The addresses that an agent binds and advertises for other agents.
+/// The addresses for agent-to-agent traffic, both bound and advertised.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerAddresses {
     pub(crate) bind: IpAddr,
@@ -51,12 +51,12 @@ pub(crate) struct PeerAddresses {
     pub(crate) advertise: IpAddr,
     /// The advertised gossip address. The port is filled in after binding.
     pub(super) gossip: SocketAddr,
-    /// The address advertised to other datacenters, if it differs.
+    /// The address to advertise to other datacenters, or `None` to use `advertise`.
     pub(crate) advertise_wan: Option<IpAddr>,
     pub(super) advertised: AdvertisedAddresses,
 }
 
-/// Per-protocol advertised addresses, whose ports may differ from the bound ports.
+/// The advertised address for each protocol. The advertised ports may differ from the bound ports.
 #[derive(Clone, Debug)]
 pub(super) struct AdvertisedAddresses {
     pub(super) rpc: Option<SocketAddr>,
@@ -72,7 +72,7 @@ impl PeerAddresses {
         let advertise = advertised(own, bind)?;
         let gossip_ip = ip("serf_lan bind address", config.serf_lan_bind.as_deref())?;
         let gossip_port = config.serf_lan_port()? as u16;
-        // An agent with a gossip address of its own advertises that one, unless another is set.
+        // If gossip is bound to a specific address, advertise that address unless `advertise_addr` is set.
         let gossip = gossip_ip.filter(|ip| own.is_none() && !ip.is_unspecified()).unwrap_or(advertise);
         Ok(Self {
             bind,
@@ -112,12 +112,13 @@ fn socket_address(purpose: &str, text: Option<&str>) -> Result<Option<SocketAddr
         .ok_or_else(|| format!("advertise_addrs.{purpose} must be an IP address with a port, not \"{text}\""))
 }
 
-/// Returns the address to advertise. If the bind address is unspecified, a concrete address is chosen.
+/// Returns the address to advertise. This is `advertise` if it is set, and otherwise `bind`. If `bind` is a wildcard
+/// address, returns the source address of the default route.
 fn advertised(advertise: Option<IpAddr>, bind: IpAddr) -> Result<IpAddr, String> {
     let chosen = match advertise {
         Some(address) => address,
         None if !bind.is_unspecified() => bind,
-        None => outward(bind)
+        None => default_route_address(bind)
             .ok_or_else(|| "cannot determine the address to advertise: set -advertise or -bind".to_owned())?,
     };
     match chosen.is_unspecified() {
@@ -128,9 +129,9 @@ fn advertised(advertise: Option<IpAddr>, bind: IpAddr) -> Result<IpAddr, String>
     }
 }
 
-/// Returns the source address of the default route, by connecting a UDP socket to an address reserved for
-/// documentation. No packet is sent.
-pub(super) fn outward(bind: IpAddr) -> Option<IpAddr> {
+/// Returns the source address of the default route. This function finds it by connecting a UDP socket to an address
+/// from a reserved documentation range. No packet is sent.
+pub(super) fn default_route_address(bind: IpAddr) -> Option<IpAddr> {
     let target = if bind.is_ipv4() { "192.0.2.1:9" } else { "[2001:db8::1]:9" };
     let socket = UdpSocket::bind(SocketAddr::new(bind, 0)).ok()?;
     socket.connect(target).ok()?;
@@ -175,26 +176,30 @@ pub(super) fn socket_permissions(config: &PartialConfig) -> Result<SocketPermiss
     Ok(SocketPermissions { user: user.transpose()?, group: group.transpose()?, mode: mode.transpose()? })
 }
 
-/// Validates the addresses of `start_join` or `start_join_wan`: IP addresses or host names, which the agent resolves.
+/// Validates the addresses of `start_join` or `start_join_wan`. Each entry is an IP address or a host name. The agent
+/// resolves host names.
 pub(crate) fn joinable(addresses: &Option<Vec<AddressTemplate>>) -> Result<Vec<String>, String> {
     let addresses = retry_joinable(addresses)?;
     if addresses.iter().any(|address| command_of(address).is_some()) {
         return Err(
-            "cannot join with exec= in start_join or -join: move the entry to retry_join or retry_join_wan".to_owned()
+            "exec= entries are not allowed in start_join or -join: move the entry to retry_join or retry_join_wan"
+                .to_owned(),
         );
     }
     Ok(addresses)
 }
 
-/// Validates the entries of `retry_join` or `retry_join_wan`, which may also be discovery commands.
+/// Validates the entries of `retry_join` or `retry_join_wan`. Each entry is an address or a discovery command.
 pub(crate) fn retry_joinable(entries: &Option<Vec<AddressTemplate>>) -> Result<Vec<String>, String> {
     let check = |entry: &AddressTemplate| match command_of(entry) {
-        Some("") => Err("cannot join \"exec=\": add a command that prints the addresses to join".to_owned()),
+        Some("") => {
+            Err("the join entry \"exec=\" has no command: add a command that prints the addresses to join".to_owned())
+        }
         None if entry.trim().is_empty() => {
             Err("cannot join an empty address: use an IP address or a host name".to_owned())
         }
         None if entry.contains("provider=") => {
-            // The other words may be credentials.
+            // Quote only the provider in the error, because the rest of the entry may contain credentials.
             let provider = entry.split_whitespace().find(|word| word.contains("provider=")).unwrap_or_default();
             Err(format!(
                 "cannot join \"{provider} ...\": Lictor has no built-in cloud providers. Use a command that prints the \
@@ -211,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn several_addresses_or_none_serve_http() {
+    fn http_accepts_several_addresses_or_none() {
         let http = |addr: &str, port| api_addresses(addr, port).unwrap();
         let tcp = |text: &str| Address::Tcp(text.parse().unwrap());
         assert_eq!(http("127.0.0.1 ::1", 80), [tcp("127.0.0.1:80"), tcp("[::1]:80")]);
@@ -226,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn sockets_belong_to_users_by_name_or_number() {
+    fn socket_owner_is_parsed_from_name_or_id() {
         let permissions = |user: &str, group: &str, mode: &str| {
             let [user, group, mode] = [user, group, mode].map(|text| Some(text.to_owned()));
             let config =

@@ -1,10 +1,10 @@
-//! The initial autopilot settings of a new cluster.
+//! Builds the initial autopilot settings of a new cluster. Autopilot is the leader's monitor of server health.
 
 use lictor_core::api::operator::Autopilot;
 
 use crate::settings::PartialConfig;
 
-/// Returns the initial settings, or `None` if the configuration has none.
+/// Returns the initial autopilot settings, or `None` if the configuration sets none of them.
 pub(crate) fn settings(config: &PartialConfig) -> Result<Option<Autopilot>, String> {
     let is_given = config.cleanup_dead_servers.is_some()
         || config.last_contact_threshold.is_some()

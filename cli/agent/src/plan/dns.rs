@@ -1,4 +1,4 @@
-//! Settings of the DNS interface.
+//! Validates the settings of the agent's DNS server.
 
 use std::net::{SocketAddr, ToSocketAddrs as _};
 
@@ -9,7 +9,7 @@ use lictor_runtime::dns::Options;
 use super::addresses::{Address, api_addresses, parse_ip};
 use crate::settings::PartialConfig;
 
-/// The default port of a recursor.
+/// The default port of a recursor (an upstream DNS server).
 const RECURSOR_PORT: u16 = 53;
 
 /// The validated DNS settings.
@@ -17,13 +17,14 @@ const RECURSOR_PORT: u16 = 53;
 pub(crate) struct Plan {
     /// The addresses to listen on. Empty if DNS is disabled.
     pub(crate) addresses: Vec<SocketAddr>,
-    /// Whether the port was set explicitly. If the default port is taken, the agent starts without DNS.
+    /// Whether the port was set explicitly. If so, failing to bind the port is an error. Otherwise the agent starts
+    /// without DNS if the default port is in use.
     pub(crate) is_required: bool,
     pub(crate) options: Options,
 }
 
-/// Validates the DNS settings. `client_addr` may list several addresses. Resolves the host names of recursors, which
-/// may block.
+/// Validates the DNS settings. `client_addr` may list several addresses. This function may block, because it resolves
+/// the host names of recursors.
 pub(crate) fn plan(config: &PartialConfig, client_addr: &str, domain: &str, datacenter: &str) -> Result<Plan, String> {
     let own = config.dns_addr.as_deref().filter(|address| !address.is_empty());
     let mut addresses = Vec::new();

@@ -39,8 +39,8 @@ impl Endpoints {
     }
 }
 
-/// Returns the addresses for HTTPS. A port without a certificate only causes a warning, because test harnesses
-/// configure that.
+/// Returns the addresses for HTTPS. An HTTPS port without a certificate normally causes only a warning, because test
+/// harnesses use that configuration. The missing certificate is an error if HTTP is disabled.
 fn https_addresses(
     config: &PartialConfig,
     client_addr: &str,

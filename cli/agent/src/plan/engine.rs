@@ -76,7 +76,7 @@ pub(super) fn config(
         autopilot: autopilot::settings(config)?,
         acl,
         raft: raft::Options::with_multiplier(settings.raft_multiplier),
-        // A limit that was written for a later release does not restrict this one.
+        // `max_protocol` may name the version of a later release, so cap it at the newest supported version.
         protocol: Protocol(config.max_protocol()?).min(Protocol::NEWEST),
         limits,
         settings: settings.clone(),

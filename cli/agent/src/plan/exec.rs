@@ -5,7 +5,7 @@ use lictor_core::config::Exec;
 
 use crate::settings::PartialConfig;
 
-/// Builds the configuration. Fails if a named command is invalid, even while remote execution is disabled.
+/// Builds the configuration. Fails if a named command is invalid, even if remote execution is disabled.
 pub(super) fn config(config: &PartialConfig, dev_mode: bool) -> Result<Exec, String> {
     let mut commands = Commands::default();
     commands.defined = config.exec_commands.clone().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Timing of the gossip pools.
+//! Builds the timing options of the LAN and WAN gossip pools.
 
 use lictor_core::gossip::Options;
 

@@ -5,7 +5,8 @@ use lictor_core::config::Limits;
 
 use crate::settings::{Decimal, PartialConfig};
 
-/// The number of seconds whose allowance a server grants in one burst, as in Consul.
+/// The factor that converts a server's rate limit to its burst size. As in Consul, a burst may contain this many
+/// seconds' worth of requests.
 const BURST_SECONDS: f64 = 10.0;
 
 /// Returns the engine's limits, and the maximum size of a transaction's request body in bytes.
@@ -21,11 +22,12 @@ pub(super) fn plan(
     let txn = size("limits.txn_max_req_len", config.txn_max_req_len, Limits::MAX_TXN_BYTES, warnings);
     let value_bytes = value.unwrap_or(default.value_bytes);
     let (txn_bytes, body_bytes) = if let Some(txn) = txn {
-        // As in Consul, a larger limit for values also applies to transactions.
+        // As in Consul, if the limit for values is larger than the limit for transactions, the larger limit applies to
+        // both.
         let bytes = txn.max(value.unwrap_or(0));
         (bytes, bytes)
     } else {
-        // A transaction must have room for the largest value, and its body for base64 and JSON.
+        // The largest value must fit in a transaction, and the body must allow for the overhead of base64 and JSON.
         let bytes = default.txn_bytes.max(2 * value_bytes);
         (bytes, (2 * bytes).min(Limits::MAX_TXN_BYTES))
     };
@@ -33,8 +35,8 @@ pub(super) fn plan(
     Ok((Limits { value_bytes, txn_bytes, session_ttl_min, rates, ..default }, body_bytes))
 }
 
-/// Returns a configured size, or `None` for the default. A size above `max` is reduced with a warning, so that a file written for
-/// Consul still works.
+/// Returns the configured size, or `None` if the default applies. A size above `max` is reduced to `max` with a
+/// warning, so that a configuration file written for Consul still works.
 fn size(key: &str, given: Option<usize>, max: usize, warnings: &mut Vec<String>) -> Option<usize> {
     let given = given.filter(|bytes| *bytes > 0)?;
     if given > max {
@@ -52,7 +54,7 @@ fn rates(config: &PartialConfig, server: bool, warnings: &mut Vec<String>) -> Re
         "permissive" | "enforcing" => true,
         _ => return Err(format!("limits.request_limits.mode must be disabled, permissive or enforcing, not {mode:?}")),
     };
-    // As in Consul, a client agent's rate of 0 means no limit, and a server's rate of 0 admits nothing.
+    // As in Consul, a rate of 0 means "no limit" on a client agent, but "admit no requests" on a server.
     let client_rate = config.rpc_rate.map(Decimal::get).filter(|rate| *rate > 0.0);
     let server_rate = |rate: Option<Decimal>| {
         let rate = rate.map(Decimal::get).filter(|rate| is_enabled && *rate >= 0.0)?;
@@ -67,7 +69,11 @@ fn rates(config: &PartialConfig, server: bool, warnings: &mut Vec<String>) -> Re
             );
         }
         if config.request_limits_mode.is_none() && config.read_rate.or(config.write_rate).is_some() {
-            warnings.push("limits.request_limits has no effect until its mode is permissive or enforcing".to_owned());
+            warnings.push(
+                "limits.request_limits has no effect unless limits.request_limits.mode is set to permissive or \
+                 enforcing"
+                    .to_owned(),
+            );
         }
     } else {
         let burst = match config.rpc_max_burst()? {

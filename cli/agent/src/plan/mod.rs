@@ -1,4 +1,5 @@
-//! Turns settings into a plan: fills in defaults, validates, and chooses addresses.
+//! Converts the agent's settings into a `Plan`, from which the agent is started. Planning fills in defaults, validates
+//! the settings and chooses addresses.
 
 mod acl;
 mod addresses;
@@ -44,9 +45,9 @@ use crate::{audit, backup};
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) peer_addresses: PeerAddresses,
-    /// Port for RPC from other agents; `None` for a client.
+    /// The port for RPCs from other agents, or `None` on a client agent.
     pub(crate) server_port: Option<u16>,
-    /// Whether this server bootstraps a cluster of its own if its log is empty.
+    /// Whether this server bootstraps a new single-server cluster if its log is empty.
     bootstraps: bool,
     pub(crate) data_dir: Option<PathBuf>,
     pub(crate) http: Vec<Address>,
@@ -68,26 +69,26 @@ pub(crate) struct Plan {
     pub(crate) restrictions: Restrictions,
     /// The maximum size of a transaction's request body in bytes.
     pub(crate) txn_body_bytes: usize,
-    /// Behaviour on signals.
+    /// The signals that make the agent leave the cluster, and how long it keeps serving afterwards.
     pub(crate) leaving: Leaving,
     pub(crate) dns: dns::Plan,
-    /// `None` on a client, or without gossip between datacenters.
+    /// The WAN gossip settings, or `None` on a client agent or if WAN gossip is disabled.
     pub(crate) wan: Option<wan::Plan>,
-    /// The core's configuration. Its ID, addresses and ports are filled in once they are known.
+    /// The engine's configuration. The ID, addresses and ports are filled in once they are known.
     pub(crate) core: Config,
-    /// The settings as given, for detecting what a reload changes.
+    /// The original settings. A reload compares the new settings against them.
     pub(crate) given: Given,
     /// The files that the settings were read from.
     pub(crate) sources: Sources,
-    /// Whether a change to those files causes a reload.
+    /// Whether a change to a file in `sources` triggers a reload.
     pub(crate) reloads_automatically: bool,
-    /// Reason why the agent cannot start although the settings are valid.
+    /// A startup error. If it is set, the settings are valid but the agent cannot start.
     pub(crate) start_error: Option<String>,
     /// Warnings for the operator.
     pub(crate) warnings: Vec<String>,
 }
 
-/// The settings as given. `Debug` hides them, because they contain keys and tokens.
+/// The settings as the user wrote them. The `Debug` output omits the settings, because they contain keys and tokens.
 #[derive(Clone, PartialEq)]
 pub(crate) struct Given(pub(crate) PartialConfig);
 
@@ -100,34 +101,34 @@ impl fmt::Debug for Given {
 /// Ports on which the agent listens.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ports {
-    /// `None` for a client.
+    /// The RPC port, or `None` on a client agent.
     pub(crate) server: Option<u16>,
     pub(crate) gossip: u16,
-    /// `None` without gossip between datacenters.
+    /// The WAN gossip port, or `None` if WAN gossip is disabled.
     pub(crate) wan: Option<u16>,
-    /// `None` without DNS.
+    /// The DNS port, or `None` if DNS is disabled.
     pub(crate) dns: Option<u16>,
-    /// `None` if HTTP is disabled or only served on unix sockets.
+    /// The HTTP port, or `None` if HTTP is disabled or served only on Unix sockets.
     pub(crate) http: Option<u16>,
-    /// As for HTTP.
+    /// The HTTPS port, or `None` if HTTPS is disabled or served only on Unix sockets.
     pub(crate) https: Option<u16>,
 }
 
 impl Plan {
-    /// Returns whether the ports for other agents are reachable from the network and accept unauthenticated peers.
-    pub(crate) fn believes_anybody(&self, has_keyring: bool) -> bool {
+    /// Returns whether the agent-to-agent ports are reachable from the network and accept unauthenticated peers.
+    pub(crate) fn accepts_unauthenticated_peers(&self, has_keyring: bool) -> bool {
         let verifies = self.tls.policy.verify_incoming || has_keyring && self.core.gossip.encryption.verify_incoming;
         !verifies && !self.peer_addresses.gossip_bind.ip().is_loopback()
     }
 
-    /// Returns the non-empty lists of agents to join at the start, each with whether it is for the WAN pool.
+    /// Returns the non-empty lists of agents to join at startup, as `(addresses, is_wan)` pairs.
     pub(crate) fn initial_joins(&self) -> impl Iterator<Item = (Vec<String>, bool)> + use<> {
         let wan = self.wan.as_ref().map(|wan| wan.start_join.clone()).unwrap_or_default();
         [(self.start_join.clone(), false), (wan, true)].into_iter().filter(|(addresses, _)| !addresses.is_empty())
     }
 
-    /// Fills in defaults and validates the settings. The error is a message for the user. The steps are ordered so that
-    /// the first error is the one that Consul reports.
+    /// Fills in defaults and validates the settings. The error is a message for the user. The checks are ordered so
+    /// that Lictor reports the same first error as Consul.
     pub(crate) fn of(config: PartialConfig) -> Result<Self, String> {
         let given = Given(config.clone());
         let config = templates::filled(config)?;
@@ -179,11 +180,11 @@ impl Plan {
         })
     }
 
-    /// Builds the core's configuration once the node ID and the bound ports are known.
+    /// Builds the engine's configuration once the node ID and the bound ports are known.
     pub(crate) fn config(&self, id: PeerId, ports: Ports) -> Config {
         let mut config = self.core.clone();
         let advertised = &self.peer_addresses.advertised;
-        // A client accepts no RPC, so its address is that of its gossip.
+        // A client agent accepts no RPCs and has no RPC port, so its address uses the gossip port instead.
         let own = SocketAddr::new(self.peer_addresses.advertise, ports.server.unwrap_or(ports.gossip));
         config.id = id;
         config.address = advertised.rpc.filter(|_| ports.server.is_some()).unwrap_or(own);

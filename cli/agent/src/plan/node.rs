@@ -1,4 +1,4 @@
-//! The identity of a node, and its behaviour when it stops.
+//! Validates a node's identity, and decides whether the node leaves the cluster when it stops.
 
 use std::time::Duration;
 
@@ -30,12 +30,12 @@ impl Node {
     }
 }
 
-/// Effect of signals on the agent's membership.
+/// The signals that make the agent leave the cluster before it stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Leaving {
     pub(crate) on_interrupt: bool,
     pub(crate) on_terminate: bool,
-    /// The time for which the agent keeps serving requests after it has left.
+    /// How long the agent keeps serving requests after it has left the cluster.
     pub(crate) drain: Duration,
 }
 

@@ -1,13 +1,13 @@
-//! Role of an agent in the cluster.
+//! Determines whether an agent is a server, and how it bootstraps the cluster.
 
 use crate::settings::PartialConfig;
 
-/// Role of the agent.
+/// The validated server and bootstrap settings.
 pub(super) struct Role {
     pub(super) server: bool,
-    /// Bootstrap flag as `/v1/agent/self` shows it.
+    /// The bootstrap flag that `/v1/agent/self` reports.
     pub(super) bootstrap: bool,
-    /// Number of servers that bootstrap the cluster together; 0 unless there are several.
+    /// The number of servers that bootstrap the cluster together, or 0 if `bootstrap_expect` is less than 2.
     pub(super) expect: u32,
     pub(super) bootstraps: bool,
 }
@@ -24,7 +24,7 @@ pub(super) fn check_data_dir(config: &PartialConfig) -> Result<(), String> {
 impl Role {
     pub(super) fn of(config: &PartialConfig, warnings: &mut Vec<String>) -> Result<Self, String> {
         let dev = config.dev.unwrap_or(false);
-        // Development mode is a single server already.
+        // Development mode already runs a single server, so `bootstrap_expect = 1` is ignored.
         let expect = Some(config.bootstrap_expect()?).filter(|expect| !dev || *expect != 1).unwrap_or(0);
         let bootstrap = config.bootstrap()?;
         let server = config.server()? || dev;

@@ -1,7 +1,7 @@
 //! Detects changes to the files that a configuration was read from, for `auto_reload_config`.
 //!
-//! The agent polls the metadata of the files. Unlike inotify, polling also sees a file that is replaced through a symbolic
-//! link, as in a Kubernetes volume, and works on network file systems.
+//! The agent polls the metadata of the files. Unlike inotify, polling works on network file systems. Polling also
+//! detects a file that is replaced through a symbolic link, as in a Kubernetes volume.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use crate::plan::tls::Tls;
 use crate::settings::files::{self, Format};
 
-/// The identity, size and time of the last change of a file. `None` if the file cannot be inspected.
+/// A file's inode, size and change time (seconds and nanoseconds), or `None` if its metadata cannot be read.
 type Stamp = Option<(u64, u64, i64, i64)>;
 
-/// The files of a configuration, and their state before they were read.
+/// The source files of a configuration, with their metadata. The metadata is recorded just before each file is read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sources {
     /// The configuration files and directories on the command line.
@@ -30,7 +30,7 @@ impl Sources {
         Self { configuration: configuration.to_vec(), format, ..Self::default() }.current()
     }
 
-    /// Adds the certificates that the configuration names.
+    /// Adds the certificate and key files that the TLS settings refer to.
     pub(crate) fn with_certificates(mut self, tls: &Tls) -> Self {
         let named =
             [&tls.files, &tls.https_files].map(|set| [&set.ca_file, &set.ca_path, &set.cert_file, &set.key_file]);
@@ -39,9 +39,9 @@ impl Sources {
         self
     }
 
-    /// Returns the same sources with the state that the files have now. This may block.
+    /// Returns a copy with the current metadata of the files. This may block.
     pub(crate) fn current(&self) -> Self {
-        // Only files that the agent reads count: its log or PID file may be in the same directory.
+        // Watch only the files that the agent reads, because its log or PID file may be in the same directory.
         let listed = |path: &PathBuf| files::list_files(path, self.format, &mut Vec::new()).unwrap_or_default();
         let configuration = self.configuration.iter().flat_map(listed);
         let certificates = self.certificates.iter().flat_map(|path| with_entries(path));
@@ -62,12 +62,12 @@ fn stamped(path: PathBuf) -> (PathBuf, Stamp) {
     (path, stamp)
 }
 
-/// Decides when changed files are reloaded.
+/// A detector that polls for changed files and decides when to reload them.
 #[derive(Debug)]
 pub(crate) struct ChangeDetector {
-    /// The state of the files at the last attempt to load them.
+    /// The state of the files when the agent last tried to load them.
     loaded: Sources,
-    /// The state at the last poll.
+    /// The state of the files at the last poll.
     polled: Sources,
 }
 
@@ -80,8 +80,8 @@ impl ChangeDetector {
         &self.loaded
     }
 
-    /// Records the current state of the files and returns whether to reload. A change must be stable for two polls, so
-    /// that the agent reads neither a half-written file nor a new certificate without its key.
+    /// Records the current state of the files and returns whether to reload. A change must be stable for two polls.
+    /// Otherwise the agent could read a half-written file, or a new certificate without its key.
     pub(crate) fn poll(&mut self, current: Sources) -> bool {
         let is_due = current != self.loaded && current == self.polled;
         if is_due {
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_settled_change_causes_one_reload() {
+    fn each_stable_change_causes_one_reload() {
         let directory = tempfile::tempdir().unwrap();
         let file = |name: &str| directory.path().join(name);
         fs::write(file("a.hcl"), "a").unwrap();

@@ -31,7 +31,7 @@ fn dev_mode_needs_no_data_directory() {
 }
 
 #[test]
-fn invalid_settings_are_refused_in_consuls_wording() {
+fn invalid_settings_are_rejected_with_consul_messages() {
     let cases: [(PartialConfig, &str); 21] = [
         (PartialConfig::default(), "Must specify data directory using -data-dir"),
         (PartialConfig { server: None, bootstrap_expect: Some(1), ..server() }, "Expect mode cannot be enabled"),
@@ -71,7 +71,7 @@ fn invalid_settings_are_refused_in_consuls_wording() {
 }
 
 #[test]
-fn errors_have_consuls_precedence() {
+fn errors_are_reported_in_the_same_order_as_consul() {
     let error = |config| Plan::of(config).unwrap_err();
     let name =
         PartialConfig { datacenter: Some("Bad Name".into()), encrypt: Some("bad".into()), ..PartialConfig::default() };
@@ -126,7 +126,7 @@ fn remote_exec_is_off_by_default() {
 }
 
 #[test]
-fn others_may_be_told_addresses_for_one_purpose() {
+fn advertised_addresses_can_be_set_per_protocol() {
     let text = |text: &str| Some(text.to_owned());
     let config = PartialConfig {
         advertise_rpc: text("192.0.2.1:1"),
@@ -142,7 +142,7 @@ fn others_may_be_told_addresses_for_one_purpose() {
 }
 
 #[test]
-fn gossip_may_have_an_address_of_its_own() {
+fn gossip_can_bind_a_separate_address() {
     let elsewhere = PartialConfig { serf_lan_bind: Some("127.0.0.2".into()), serf_lan_port: Some(9), ..server() };
     let plan = Plan::of(elsewhere.clone()).unwrap();
     assert_eq!(plan.peer_addresses.gossip_bind, "127.0.0.2:9".parse().unwrap());
@@ -164,7 +164,7 @@ fn gossip_is_encrypted_with_the_configured_key() {
 }
 
 #[test]
-fn minimal_session_ttl_is_configurable() {
+fn minimum_session_ttl_is_configurable() {
     let min = |given| {
         let plan = Plan::of(PartialConfig { session_ttl_min: given, ..dev() }).unwrap();
         plan.config(PeerId::numbered(1), PORTS).limits.session_ttl_min
@@ -174,7 +174,7 @@ fn minimal_session_ttl_is_configurable() {
 }
 
 #[test]
-fn tokens_reach_the_core_but_not_the_shown_settings() {
+fn tokens_are_passed_to_the_engine_but_not_reported() {
     let config = PartialConfig { acl_datacenter: Some("DC1".into()), acl_master_token: Some("secret".into()), ..dev() };
     let config = Plan::of(config).unwrap().config(PeerId::numbered(1), PORTS);
     assert_eq!((config.acl.datacenter.as_deref(), config.acl.master_token.as_deref()), (Some("dc1"), Some("secret")));
@@ -187,13 +187,13 @@ fn tokens_reach_the_core_but_not_the_shown_settings() {
 }
 
 #[test]
-fn an_unknown_protocol_is_refused_at_the_start() {
+fn unknown_protocol_is_rejected_at_startup() {
     let plan = Plan::of(PartialConfig { protocol: Some(1), ..dev() }).unwrap();
     assert!(plan.start_error.unwrap().contains("Protocol version '1' too low"));
 }
 
 #[test]
-fn http_may_have_an_address_of_its_own() {
+fn http_can_bind_a_separate_address() {
     let both = PartialConfig { client_addr: Some("0.0.0.0".into()), http_addr: Some("127.0.0.2".into()), ..dev() };
     assert_eq!(Plan::of(both).unwrap().http, [Address::Tcp("127.0.0.2:8500".parse().unwrap())]);
 }

@@ -1,4 +1,5 @@
-//! TLS settings, from the keys of Consul up to 1.11 and from the `tls` object of later releases.
+//! The TLS settings. They come from the top-level keys that Consul used up to 1.11, and from the `tls` object of later
+//! releases.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -25,9 +26,10 @@ pub(crate) struct Tls {
     pub(crate) suites: CipherSuites,
     /// Cipher suites for the HTTPS API.
     pub(crate) https_suites: CipherSuites,
-    /// The additional names that a client agent requests; `None` if it does not get its certificate from the servers.
+    /// The additional names that a client agent requests for its certificate. This is `None` unless the servers issue
+    /// the agent's certificate.
     pub(crate) requested_names: Option<Names>,
-    /// The lifetime of the certificates that a server issues; `None` if it issues none.
+    /// The lifetime of the certificates that this server issues, or `None` if it does not issue certificates.
     pub(crate) issued_lifetime: Option<Duration>,
 }
 
@@ -83,7 +85,7 @@ fn is_server(config: &PartialConfig) -> bool {
     config.server == Some(true) || config.dev == Some(true)
 }
 
-/// Validates a client agent's `auto_encrypt` settings.
+/// Validates a client agent's `auto_encrypt` settings, and returns the names to request in its certificate.
 fn requested_names(
     config: &PartialConfig,
     files: &Files,
@@ -105,8 +107,8 @@ fn requested_names(
         return Ok(None);
     }
     if is_server(config) {
-        return Err("auto_encrypt.tls is only for client agents: give a server cert_file and key_file, and set \
-                    auto_encrypt.allow_tls"
+        return Err("auto_encrypt.tls is only for client agents: on a server, set cert_file, key_file and \
+             auto_encrypt.allow_tls instead"
             .to_owned());
     }
     if files.ca_file.is_none() && files.ca_path.is_none() {
@@ -118,7 +120,7 @@ fn requested_names(
     Names::new(dns, &ips, domain).map(Some)
 }
 
-/// Validates a server's `auto_encrypt` settings.
+/// Validates a server's `auto_encrypt` settings, and returns the lifetime of the certificates that it issues.
 fn issued_lifetime(config: &PartialConfig, policy: &Policy) -> Result<Option<Duration>, String> {
     let lifetime = config.auto_encrypt_cert_ttl()?;
     if !config.auto_encrypt_allow_tls()? {
@@ -148,7 +150,8 @@ fn cipher_suites(key: &str, list: &Option<String>, warnings: &mut Vec<String>) -
     Ok(Some(suites))
 }
 
-/// Returns the purpose-specific path if it is set, and the default path otherwise.
+/// Returns the protocol-specific path `own`, such as the one for HTTPS. If `own` is not set, returns the shared default
+/// `of_all`.
 fn path(own: &Option<String>, of_all: &Option<String>) -> Option<PathBuf> {
     own.as_ref().or(of_all.as_ref()).filter(|text| !text.is_empty()).map(PathBuf::from)
 }
@@ -192,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn https_and_other_agents_may_have_files_of_their_own() {
+    fn https_and_rpc_can_use_separate_files() {
         let tls = plan(&json!({ "ca_file": "ca", "cert_file": "c", "key_file": "k", "tls": {
             "https": { "cert_file": "web", "key_file": "web.key", "ca_file": "" },
             "internal_rpc": { "ca_path": "agents", "tls_min_version": "TLSv1_3" }
@@ -209,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn auto_encrypt_verifies_servers_and_yields_to_a_certificate_file() {
+    fn auto_encrypt_verifies_servers_and_is_overridden_by_cert_file() {
         let automatic = plan(&json!({ "auto_encrypt": { "tls": true }, "ca_file": "ca" })).unwrap();
         assert!(automatic.requested_names.is_some() && automatic.policy.verify_server_hostname);
         let with_own = json!({ "auto_encrypt": { "tls": true }, "cert_file": "c", "key_file": "k" });
@@ -217,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn verify_incoming_covers_all_ports_unless_one_is_set_apart() {
+    fn verify_incoming_covers_all_ports_unless_overridden() {
         let verified = |object: Value| {
             let tls = plan(&object).unwrap();
             (tls.policy.verify_incoming, tls.verify_clients)
@@ -232,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn verifying_servers_implies_verifying_all() {
+    fn verify_server_hostname_implies_verify_outgoing() {
         let policy = plan(&json!({ "verify_server_hostname": true })).unwrap().policy;
         assert!(policy.verify_outgoing && !policy.verify_incoming);
         assert_eq!(policy.server_name, "server.dc1.consul");

@@ -29,7 +29,7 @@ pub(crate) fn datacenter_id(text: &str) -> Result<Uuid, String> {
     id.ok_or_else(|| format!("the datacenter ID must be a UUID, not \"{text}\""))
 }
 
-/// Validates the protocol version, if there is one.
+/// Checks that the protocol version is supported, if a version is set.
 pub(crate) fn protocol(version: Option<i64>, server: bool) -> Result<(), String> {
     let Some(version) = version.filter(|version| !PROTOCOLS.contains(version)) else { return Ok(()) };
     let role = if server { "server" } else { "client" };
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn protocols_have_a_range() {
+    fn protocol_version_must_be_in_range() {
         assert_eq!([None, Some(2), Some(3)].map(|version| protocol(version, true)), [Ok(()), Ok(()), Ok(())]);
         assert_eq!(
             protocol(Some(1), false).unwrap_err(),

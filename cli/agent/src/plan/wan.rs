@@ -12,7 +12,8 @@ use crate::settings::PartialConfig;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
     pub(crate) bind: SocketAddr,
-    /// Whether the port was set explicitly. If the default port is taken, the server starts without the WAN pool.
+    /// Whether the WAN port or a list of servers to join was configured explicitly. If so, failing to bind the port is
+    /// an error. Otherwise, a server that finds the port in use starts without the WAN pool.
     pub(crate) is_required: bool,
     /// Servers to join at startup. At least one must answer.
     pub(crate) start_join: Vec<String>,
@@ -51,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_of_other_datacenters_are_told_an_address_of_their_own() {
+    fn wan_pool_can_bind_and_advertise_separate_addresses() {
         let text = |text: &str| Some(text.into());
         let plan = |config: &PartialConfig, advertise_addr_wan| {
             let advertise_addr = text("10.0.0.1");

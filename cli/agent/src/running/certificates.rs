@@ -1,4 +1,4 @@
-//! The certificates of a running agent, which a reload replaces.
+//! Loads the TLS certificates of a running agent, and replaces them on a reload.
 
 use std::sync::Arc;
 
@@ -10,24 +10,25 @@ use crate::plan::Plan;
 use crate::plan::tls::Tls;
 use crate::running::https;
 
-/// Certificates in use. Clones share them.
+/// The certificates in use. Clones share the same certificates.
 #[derive(Clone)]
 pub(crate) struct Certificates {
-    /// For connections between agents; `None` without any TLS settings.
+    /// The TLS state for connections between agents, or `None` if no TLS settings apply to them.
     pub(crate) peers: Option<PeerTls>,
-    /// For the HTTPS API; `None` if it is disabled.
+    /// The TLS acceptor for the HTTPS API, or `None` if HTTPS is disabled.
     https: Option<Acceptor>,
-    /// The certificate from the servers; `None` without `auto_encrypt.tls`.
+    /// The certificate that the servers issue to this agent, or `None` if `auto_encrypt.tls` is not set.
     pub(crate) issued: Option<Arc<Issued>>,
 }
 
 impl Certificates {
-    /// Loads the certificates that the plan names, and checks that they satisfy its settings.
+    /// Loads the certificates that the plan names, and checks that they satisfy the plan's settings.
     pub(crate) fn load(plan: &Plan) -> Result<Self, String> {
         Self::load_reporting(plan, &mut log_warning)
     }
 
-    /// Works like [`load`](Self::load), but passes warnings to `report` instead of logging them.
+    /// Loads and checks the certificates like [`load`](Self::load), but passes warnings to `report` instead of logging
+    /// them.
     pub(crate) fn load_reporting(plan: &Plan, report: &mut dyn FnMut(String)) -> Result<Self, String> {
         let Tls { policy, verify_clients, .. } = &plan.tls;
         let issued = plan.tls.requested_names.clone().map(Issued::new);
@@ -41,7 +42,7 @@ impl Certificates {
         })
     }
 
-    /// Opens the CA for `auto_encrypt.allow_tls`, if that is set. This may write to the data directory.
+    /// Opens the certificate authority if `auto_encrypt.allow_tls` is set. This may write to the data directory.
     pub(crate) fn open_authority(&self, plan: &Plan) -> Result<(), String> {
         if let Some((peers, lifetime)) = self.peers.as_ref().zip(plan.tls.issued_lifetime) {
             peers.issue_with(Authority::open(plan.data_dir.as_deref(), lifetime).map_err(|error| error.to_string())?);
@@ -59,7 +60,8 @@ impl Certificates {
     /// Replaces the certificates and the `verify_*` settings with those of a new plan. Open connections are not
     /// affected. On error, nothing changes.
     pub(crate) fn reload(&self, plan: &Plan) -> Result<(), String> {
-        // Disabling it would keep the issued certificate, but drop the verification of servers that the setting implies.
+        // A reload must not change `auto_encrypt.tls`. If it disabled the setting, the agent would keep the issued
+        // certificate but lose the server verification that the setting implies.
         let is_wanted = plan.tls.requested_names.is_some();
         if is_wanted != self.issued.is_some() {
             let change = if is_wanted { "enabled" } else { "disabled" };
@@ -77,8 +79,8 @@ impl Certificates {
         Ok(())
     }
 
-    /// Returns whether the plan enables TLS between agents although this agent started without it, which requires a
-    /// restart.
+    /// Returns whether `plan` requires a restart. This is the case if the plan enables TLS between agents and this
+    /// agent started without TLS.
     pub(crate) fn needs_restart_for(&self, plan: &Plan) -> bool {
         self.peers.is_none() && uses_tls(&plan.tls)
     }
@@ -93,12 +95,12 @@ fn log_warning(warning: impl std::fmt::Display) {
     warn!("agent: {warning}");
 }
 
-/// Returns whether there is any setting for TLS between agents.
+/// Returns whether any setting configures TLS between agents.
 fn uses_tls(Tls { files, policy, .. }: &Tls) -> bool {
     *files != Files::default() || *policy != Policy { server_name: policy.server_name.clone(), ..Policy::default() }
 }
 
-/// Loads the certificates for other agents, and those for HTTPS.
+/// Loads and returns two sets of certificates: one for connections between agents, and one for HTTPS.
 fn load(
     plan: &Plan,
     issued: Option<&Arc<Issued>>,

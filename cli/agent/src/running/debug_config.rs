@@ -1,4 +1,5 @@
-//! The keys of `DebugConfig` in `/v1/agent/self` that the core does not know.
+//! Provides additional `DebugConfig` keys for `/v1/agent/self`. The engine cannot fill in these keys, because it does
+//! not know their values.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,15 +10,15 @@ use serde_json::{Map, Value, json};
 use crate::plan::tls::Tls;
 use crate::settings::PartialConfig;
 
-/// The connection limit that is reported if none is configured: Consul's default.
+/// The connection limit to report if no limit is configured. This is Consul's default.
 const CONNECTIONS_PER_CLIENT: usize = 200;
 
-/// Keys of `DebugConfig`. Clones share them.
+/// The additional keys of `DebugConfig`. Clones share the same map.
 #[derive(Clone, Default)]
 pub(crate) struct DebugConfig(Arc<Mutex<Map<String, Value>>>);
 
 impl DebugConfig {
-    /// Returns the keys for an agent that starts with these settings and serves DNS on the addresses `dns`.
+    /// Builds the keys from the agent's startup settings. `dns` lists the addresses of the DNS server.
     pub(crate) fn new(config: &PartialConfig, tls: &Tls, dns: &[SocketAddr]) -> Result<Self, String> {
         let dns = ["tcp", "udp"].iter().flat_map(|protocol| dns.iter().map(move |at| format!("{protocol}://{at}")));
         let retention = duration::format(config.prometheus_retention_time()?);
@@ -25,7 +26,7 @@ impl DebugConfig {
             "DisableHostname": config.disable_hostname()?,
             "MetricsPrefix": config.metrics_prefix()?,
             "PrometheusOpts": { "Expiration": retention },
-            // The key before Consul 1.9.
+            // Consul used this key before version 1.9.
             "PrometheusRetentionTime": retention,
             "StatsdAddr": config.statsd_address.clone().unwrap_or_default(),
         });

@@ -15,7 +15,7 @@ const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The response to a plaintext request, in the wording of Go's HTTP server.
 const PLAIN_TEXT: &[u8] = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
 
-/// Returns the handshake for connections that are accepted by `acceptor`.
+/// Returns a handshake function that secures connections with `acceptor`.
 pub(crate) fn handshake(acceptor: Acceptor) -> Handshake {
     Arc::new(move |stream| Box::pin(secure(acceptor.clone(), stream)))
 }
@@ -25,12 +25,12 @@ async fn secure(acceptor: Acceptor, mut stream: BoxedStream) -> Secured {
     match timeout(FIRST_BYTE_TIMEOUT, stream.read(&mut first)).await {
         Ok(Ok(1)) if first[0] == tls::HELLO => {}
         Ok(Ok(1)) => {
-            // The client may have disconnected.
+            // Ignore a write error, because the client may have disconnected.
             let _ = stream.write_all(PLAIN_TEXT).await;
             tls::close_after_refusal(stream).await;
             return Err("the client did not use TLS, which this port requires".to_owned());
         }
-        // A port scan or a TCP check sends nothing.
+        // A port scan or a TCP health check sends no data, so this is not an error.
         _ => return Ok(None),
     }
     let (reader, writer) = tokio::io::split(stream);

@@ -1,4 +1,4 @@
-//! Listeners of the HTTP API.
+//! Opens the TCP and Unix socket listeners of the HTTP API.
 
 use std::fmt;
 
@@ -42,7 +42,8 @@ impl Listeners {
     }
 }
 
-/// Opens a listener and returns it with its bound address, which has the actual port if port 0 was requested.
+/// Opens a listener, and returns it with its bound address. If port 0 was requested, the address contains the port that
+/// the system chose.
 fn listen(address: &Address, plan: &Plan) -> Result<(Listener, Address), String> {
     match address {
         Address::Tcp(address) => {

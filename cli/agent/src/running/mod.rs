@@ -1,4 +1,4 @@
-//! Starts and stops an agent with its front end.
+//! Starts and stops an agent together with its HTTP and DNS servers.
 
 mod certificates;
 mod debug_config;
@@ -37,20 +37,21 @@ use crate::plan::{Address, Plan, Ports};
 
 /// The grace period for requests in progress when the agent stops.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
-/// The timeout for threads and tasks that remain after the agent has stopped. All data is durable by then, and a name
-/// lookup or a file read may never return.
-pub(crate) const REST_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long to wait for the remaining threads and tasks after the agent has stopped. The wait is limited because a DNS
+/// lookup or a file read may never return. All data is already durable at this point.
+pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_millis(500);
 /// The maximum number of queued reloads.
 const MAX_RELOADS: usize = 16;
 
-/// A client's request to reload, represented by the channel for the result.
+/// A client's request to reload the configuration. The result of the reload is sent on this channel.
 pub(crate) type ReloadRequest = oneshot::Sender<Result<Vec<String>, String>>;
 
-/// The process-wide facilities of an agent that owns its process. An embedded agent has none.
+/// The process-wide facilities of a standalone agent. An embedded agent does not have them.
 #[derive(Clone)]
 pub(crate) struct Process {
     pub(crate) log: Log,
-    /// The program that kills the commands of checks, watches and remote execution if the agent is killed.
+    /// The guard program, which cleans up if the agent is killed. The guard then kills the commands started by checks,
+    /// watches and remote execution.
     pub(crate) guard: Guard,
 }
 
@@ -60,7 +61,7 @@ pub(crate) struct Running {
     pub(crate) http: lictor_http::Server,
     pub(crate) dns: dns::Server,
     pub(crate) metrics: Arc<Metrics>,
-    /// Opens in-process connections to the HTTP API.
+    /// The connector for in-process connections to the HTTP API.
     pub(crate) connector: Connector,
     pub(crate) addresses: Addresses,
     pub(crate) dns_addresses: Vec<SocketAddr>,
@@ -140,14 +141,14 @@ impl Running {
         );
         let shown = debug_config.clone();
         let mut hooks = metrics
-            .hooked(hooks(process.map(|process| process.log.clone()), requests))
+            .with_hooks(hooks(process.map(|process| process.log.clone()), requests))
             .on_debug_config(move || shown.keys());
         if let Some(log) = audit_log {
             let shown = Arc::clone(&log);
             hooks = hooks.on_audit(log).on_statistics(move || shown.statistics());
         }
         let http = lictor_http::Server::start(listeners, &http_options, hooks, call);
-        metrics.follow(http.connections());
+        metrics.set_connections(http.connections());
         Ok(Self {
             runtime,
             http,
@@ -171,11 +172,12 @@ impl Running {
         self.runtime.handle()
     }
 
-    /// Shuts down gracefully. If the future is dropped, the agent stops at once.
+    /// Shuts the agent down gracefully. If the future is dropped, the agent stops immediately.
     pub(crate) async fn stop(self) {
         let Self { runtime, http, audit, backups, .. } = self;
         drop(backups);
-        // The core answers blocked queries when it stops. Only then can their connections close.
+        // Shut down the HTTP server and the engine concurrently. The connection of a blocking query closes only after
+        // the engine has answered the query, which the engine does as it stops.
         tokio::join!(http.shutdown(SHUTDOWN_GRACE), runtime.shutdown());
         if let Some(audit) = audit {
             audit.flush().await;
@@ -225,13 +227,14 @@ fn http_options(plan: &Plan, config: &Config) -> lictor_http::Options {
         ..Default::default()
     };
     if let Some(directory) = &plan.data_dir {
-        // The restored state needs space there anyway, and the system's temporary directory may be in memory.
+        // Spool to the data directory, which needs space for the restored state anyway. The system's temporary
+        // directory may be backed by memory.
         options.spool.clone_from(directory);
     }
     options
 }
 
-/// Opens the DNS sockets. If the default port is taken, the agent starts without DNS.
+/// Opens the DNS sockets. If the default port is in use, the agent starts without DNS.
 fn listen_for_dns(plan: &crate::plan::dns::Plan) -> Result<Vec<dns::Sockets>, String> {
     let mut open = Vec::new();
     for address in &plan.addresses {
@@ -247,7 +250,8 @@ fn listen_for_dns(plan: &crate::plan::dns::Plan) -> Result<Vec<dns::Sockets>, St
     Ok(open)
 }
 
-/// Opens the WAN gossip sockets. If the default port is taken, the server starts without the WAN pool.
+/// Opens the WAN gossip sockets. If the port is in use and WAN gossip is not required, the server starts without the
+/// WAN pool.
 fn listen_for_wan(plan: Option<&crate::plan::wan::Plan>) -> Result<Option<GossipSockets>, String> {
     let Some(plan) = plan else { return Ok(None) };
     match GossipSockets::bind(plan.bind) {
@@ -270,7 +274,7 @@ fn listen_for_rpc(address: SocketAddr) -> Result<TcpListener, String> {
     TcpListener::bind(address).map_err(|error| format!("cannot listen for RPC on {address}: {error}"))
 }
 
-/// Opens the data directory, if there is one, and returns the node ID.
+/// Opens the data directory, if there is one, and returns the storage and the node ID.
 fn storage(plan: &Plan) -> Result<(Storage, PeerId), String> {
     let Some(path) = &plan.data_dir else {
         let random = u128::from(random_seed()) << 64 | u128::from(random_seed());
@@ -286,7 +290,7 @@ fn storage(plan: &Plan) -> Result<(Storage, PeerId), String> {
     Ok((directory.into(), id))
 }
 
-/// Returns the hooks for `/v1/agent/reload` and, if there is a log, `/v1/agent/monitor`.
+/// Returns the HTTP server's hooks: one for `/v1/agent/reload`, and one for `/v1/agent/monitor` if `log` is given.
 fn hooks(log: Option<Log>, requests: mpsc::Sender<ReloadRequest>) -> Hooks {
     let reload = move || {
         let requests = requests.clone();
@@ -306,7 +310,7 @@ fn hooks(log: Option<Log>, requests: mpsc::Sender<ReloadRequest>) -> Hooks {
     }
 }
 
-/// Streams the log, or a single line of refusal if there are too many listeners.
+/// Returns a stream of log lines. If there are too many subscribers, the stream contains only an error message.
 fn lines(log: &Log, level: tracing::Level) -> impl Stream<Item = Bytes> + Send + use<> {
     let subscription = log.subscribe(Level::of(level));
     let refusal =

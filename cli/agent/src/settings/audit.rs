@@ -1,4 +1,5 @@
-//! The `audit` setting, in Consul's format. Release 0.2.0 accepted any value, so every mistake in it is a warning instead of an error.
+//! Parses the `audit` setting, which has Consul's format. Mistakes in this setting cause warnings instead of errors,
+//! because release 0.2.0 accepted any value.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use serde_json::Value;
 use super::kinds::{Kind, read, wrong};
 use super::{PartialConfig, SETTINGS};
 
-/// A destination of audit records. The `audit` module validates the values if the log is enabled.
+/// A destination for audit records. The `audit` module validates these values if the audit log is enabled.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AuditSink {
     pub(crate) kind: Option<String>,
@@ -29,14 +30,14 @@ impl Kind for BTreeMap<String, AuditSink> {
         Ok(sinks.map(|(name, it)| (name.clone(), sink(&format!("{key}.{name}"), it, remarks))).collect())
     }
 
-    /// Replaces a sink as a whole.
+    /// Merges two maps. A sink in `over` completely replaces the sink of the same name.
     fn overlaid(mut self, over: Self) -> Self {
         self.extend(over);
         self
     }
 }
 
-/// Reads the value of `audit` into `config`. Adds a remark for each part that it ignores.
+/// Parses the value of `audit` into `config`. Adds a warning to `remarks` for each part that is ignored.
 pub(super) fn read_block(config: &mut PartialConfig, value: &Value, remarks: &mut Vec<String>) {
     let earlier = remarks.len();
     for (name, value) in fields("audit", "an object", value, remarks) {
@@ -48,7 +49,7 @@ pub(super) fn read_block(config: &mut PartialConfig, value: &Value, remarks: &mu
         remarks.extend(result.err().map(|why| ignored(&why)));
     }
     if config.audit_enabled.is_none() && remarks.len() > earlier {
-        remarks.push("no request is recorded unless audit.enabled is true".to_owned());
+        remarks.push("the audit log records no requests unless audit.enabled is true".to_owned());
     }
 }
 
@@ -57,7 +58,7 @@ fn ignored(why: &str) -> String {
 }
 
 fn unknown(key: &str, known: &str) -> String {
-    format!("'{}' is unknown (the keys are {known})", key.escape_debug())
+    format!("the key '{}' is unknown (the valid keys are {known})", key.escape_debug())
 }
 
 /// Returns the fields of an object, or of a list of objects.

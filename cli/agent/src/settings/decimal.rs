@@ -1,4 +1,4 @@
-//! The type of settings that take a number with a fraction.
+//! The type for settings whose values can be fractional, such as rate limits.
 
 use serde_json::Value;
 
@@ -8,7 +8,7 @@ use super::kinds::{Kind, wrong};
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Decimal(f64);
 
-/// JSON has no NaN, so every value equals itself.
+/// Equality is reflexive, because JSON cannot represent NaN.
 impl Eq for Decimal {}
 
 impl Decimal {

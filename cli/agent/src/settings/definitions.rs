@@ -1,4 +1,4 @@
-//! Services and checks in configuration files.
+//! Parses and validates the service and check definitions in configuration files.
 
 use std::time::Duration;
 
@@ -53,20 +53,20 @@ impl Kind for Vec<CheckDefinition> {
     }
 }
 
-/// Rejects a check duration that is a small number without a unit, because it would be read as nanoseconds. A number
-/// that is plausible as nanoseconds is accepted with a remark.
+/// Checks the durations of a health check that have no unit, which are read as nanoseconds. Rejects a small number.
+/// Accepts a number with a warning if it is plausible as nanoseconds.
 fn check_units(check: &Value, name: &str, remarks: &mut Vec<String>) -> Result<(), String> {
     const PLAUSIBLE_NANOS: f64 = 1e8;
     for (key, value) in fields(check, &["ttl", "interval", "timeout", "deregistercriticalserviceafter"]) {
         match value.as_f64() {
             Some(nanos) if nanos >= PLAUSIBLE_NANOS => {
                 remarks.push(format!(
-                    "'{name}': the duration {key} has no unit, so the value {value} is read as nanoseconds"
+                    "'{name}': the \"{key}\" setting has no unit, so the value {value} is read as nanoseconds"
                 ));
             }
             Some(nanos) if nanos > 0.0 => {
                 return Err(format!(
-                    "'{name}': the duration {key} needs a unit: write \"{value}s\" for {value} seconds"
+                    "'{name}': the \"{key}\" setting needs a unit: write \"{value}s\" for {value} seconds"
                 ));
             }
             _ => {}
@@ -75,13 +75,13 @@ fn check_units(check: &Value, name: &str, remarks: &mut Vec<String>) -> Result<(
     Ok(())
 }
 
-/// Returns the fields of `object` that have one of the `names`, ignoring case and underscores.
+/// Returns the fields of `object` whose names are in `names`. The comparison ignores case and underscores.
 fn fields<'v>(object: &'v Value, names: &'v [&str]) -> impl Iterator<Item = (&'v String, &'v Value)> {
     let is_named = |key: &str| names.contains(&&*key.replace('_', "").to_ascii_lowercase());
     object.as_object().into_iter().flatten().filter(move |(key, _)| is_named(key))
 }
 
-/// Returns the objects under `key`: a list if the key is plural, and a single object otherwise.
+/// Returns the objects under `key`. A plural key holds a list of objects, and any other key holds a single object.
 fn objects<'v>(key: &str, value: &'v Value) -> Result<&'v [Value], String> {
     match value {
         Value::Array(all) if key.ends_with('s') => Ok(all),
@@ -90,13 +90,14 @@ fn objects<'v>(key: &str, value: &'v Value) -> Result<&'v [Value], String> {
     }
 }
 
-/// Returns `"service"` or `"check"` if all `keys` are fields of that kind of definition.
-pub(crate) fn owner(keys: &[&str]) -> Option<&'static str> {
+/// Returns `"service"` if all `keys` are valid fields of a service definition, or `"check"` if they are all valid
+/// fields of a check definition.
+pub(crate) fn definition_kind(keys: &[&str]) -> Option<&'static str> {
     let definition = Value::from_iter(keys.iter().map(|key| ((*key).to_owned(), Value::Null)));
     let name = "any".to_owned();
     let service = ServiceDefinition { name: name.clone(), ..ServiceDefinition::default() };
     let check = CheckDefinition { name, ttl: Duration::from_secs(1), ..CheckDefinition::default() };
-    // An unknown key causes a remark.
+    // Validation warns about each unknown key. If there are no warnings, all keys are known.
     if definition::judge_service(&definition, &service, Origin::File).is_ok_and(|remarks| remarks.is_empty()) {
         Some("service")
     } else if definition::judge_check(&definition, &check, Origin::File).is_ok_and(|remarks| remarks.is_empty()) {
@@ -122,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_check_that_is_not_complete_is_refused_with_what_was_misspelt() {
+    fn incomplete_check_error_names_the_misspelled_key() {
         let mail = json!({ "name": "mail", "check": { "http": "http://127.0.62.250/", "intervall": "10s" } });
         assert_eq!(
             remarks("service", &mail).unwrap_err(),
@@ -141,23 +142,23 @@ mod tests {
     }
 
     #[test]
-    fn small_numbers_are_not_taken_for_nanoseconds() {
+    fn small_durations_without_a_unit_are_rejected() {
         let tcp = json!({ "name": "w", "tcp": "localhost:1", "interval": "10s", "timeout": 5 });
         assert_eq!(
             remarks("check", &tcp).unwrap_err(),
-            "'w': the duration timeout needs a unit: write \"5s\" for 5 seconds"
+            "'w': the \"timeout\" setting needs a unit: write \"5s\" for 5 seconds"
         );
         assert!(remarks("service", &json!({ "name": "w", "checks": [tcp] })).is_err());
         assert!(remarks("service", &json!({ "name": "w", "Check": { "TTL": 30 } })).is_err());
         let exact = remarks("check", &json!({ "name": "w", "ttl": 30_000_000_000_u64, "timeout": 0 }));
         assert_eq!(
             exact.unwrap(),
-            ["'w': the duration ttl has no unit, so the value 30000000000 is read as nanoseconds"]
+            ["'w': the \"ttl\" setting has no unit, so the value 30000000000 is read as nanoseconds"]
         );
     }
 
     #[test]
-    fn what_has_no_effect_is_told() {
+    fn unknown_and_ignored_keys_cause_warnings() {
         let service =
             json!({ "name": "a", "kind": "x", "weights": { "passing": 3 }, "colour": "red", "check": { "ttl": "1s" } });
         let told = ["'a': unknown key colour of the service", "'a': no effect in this release: kind of the service"];

@@ -1,4 +1,4 @@
-//! Named commands for remote execution in configuration files. The engine validates their meaning.
+//! Parses the named commands for remote execution in configuration files. The engine performs the semantic validation.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,8 @@ impl Kind for BTreeMap<String, NamedCommand> {
         by_name(key, value, &COMMAND_KEYS, command)
     }
 
-    /// Replaces a command as a whole, so that the arguments of two files are never combined.
+    /// Merges two maps. A command in `over` completely replaces the command of the same name, so that arguments from
+    /// two files are never combined.
     fn overlaid(mut self, over: Self) -> Self {
         self.extend(over);
         self
@@ -43,7 +44,7 @@ impl Object<'_> {
         self.parse(key, |path, value| T::read(path, value, &mut Vec::new()))
     }
 
-    /// Rejects unknown keys. A misspelled `pattern` or `timeout` would otherwise lift a restriction.
+    /// Rejects unknown keys, because a misspelled `pattern` or `timeout` would silently remove a restriction.
     fn check_keys(&self, known: &[&'static str]) -> Result<(), String> {
         let Some(key) = self.fields.keys().find(|key| !known.iter().any(|known| key.eq_ignore_ascii_case(known)))
         else {
@@ -51,7 +52,7 @@ impl Object<'_> {
         };
         let remedy = match nearest(key, known.iter().copied()) {
             Some(similar) => format!("did you mean \"{similar}\"?"),
-            None => format!("the keys are {}", known.join(", ")),
+            None => format!("the valid keys are {}", known.join(", ")),
         };
         Err(format!("'{}' has the unknown key {key:?}: {remedy}", self.path))
     }

@@ -1,4 +1,4 @@
-//! Sorts the keys of a configuration file into settings, ignored keys and unknown keys.
+//! Classifies the keys of a configuration file as settings, ignored keys or unknown keys.
 
 use lictor_http::spelling::nearest;
 use serde_json::{Map, Value};
@@ -6,10 +6,10 @@ use serde_json::{Map, Value};
 use super::kinds::wrong;
 use super::{PartialConfig, SETTINGS, audit, without_effect};
 
-/// The maximum number of unknown keys that an error lists.
-pub(crate) const NAMED: usize = 20;
+/// The maximum number of keys that are listed by name in the errors or warnings about one file.
+pub(crate) const MAX_LISTED_KEYS: usize = 20;
 
-/// Keys of definitions.
+/// The keys that hold service and check definitions.
 const DEFINITIONS: [&str; 4] = ["check", "checks", "service", "services"];
 
 /// Parsed configuration file.
@@ -20,7 +20,8 @@ pub(crate) struct ParsedFile {
     pub(crate) without_effect: Vec<String>,
     /// Other warnings for the user.
     pub(crate) remarks: Vec<String>,
-    /// Unknown keys, each with a similar known key if there is one. Only the first [`NAMED`] keys get a suggestion.
+    /// The unknown keys, each paired with a similar known key to suggest, if there is one. Only the first
+    /// `MAX_LISTED_KEYS` keys get a suggestion.
     pub(crate) unknown: Vec<(String, Option<&'static str>)>,
 }
 
@@ -38,8 +39,8 @@ impl ParsedFile {
     /// Parses the top-level object of a file. As in Consul, keys are case-insensitive. An error names the key and the
     /// expected type.
     ///
-    /// Services and checks are validated only if the file has no unknown keys, because a field that seems missing may
-    /// be among those.
+    /// Services and checks are validated only if the file has no unknown keys. Otherwise a required field might seem to
+    /// be missing when it is really one of the unknown keys.
     pub(crate) fn of(object: &Map<String, Value>) -> Result<Self, String> {
         let mut parsed = Self::default();
         let keys = object.iter().map(|(key, value)| (key.to_ascii_lowercase(), value));
@@ -77,7 +78,7 @@ impl ParsedFile {
             return (setting.read)(&mut self.config, key, value, &mut self.remarks);
         }
         if without_effect::keys().any(|known| known == key) {
-            without_effect::refuse_promise(key, value)?;
+            without_effect::reject_unsupported(key, value)?;
             if key == "auto_config" && value.pointer("/authorization/enabled") == Some(&Value::Bool(true)) {
                 self.remarks.push(
                     "auto_config.authorization has no effect: servers do not distribute configuration to agents"
@@ -88,7 +89,8 @@ impl ParsedFile {
             return Ok(());
         }
         let objects = known_keys().filter_map(|known| Some(known.rsplit_once('.')?.0));
-        let similar = if self.unknown.len() < NAMED { nearest(key, known_keys().chain(objects)) } else { None };
+        let similar =
+            if self.unknown.len() < MAX_LISTED_KEYS { nearest(key, known_keys().chain(objects)) } else { None };
         self.unknown.push((key.to_owned(), similar));
         Ok(())
     }
@@ -138,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn pool_keys_are_parsed() {
+    fn gossip_keys_are_parsed() {
         let config = read(&json!({
             "start_join": ["10.0.0.1"], "retry_join": ["a", "b:9"], "retry_interval": "5s", "retry_max": 3,
             "rejoin_after_leave": true, "serf_lan": "10.0.0.2", "gossip_lan": { "probe_interval": "100ms" },
@@ -183,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_match_in_any_case() {
+    fn keys_are_case_insensitive() {
         let parsed = read(&json!({
             "Datacenter": "east", "ports": { "HTTP": 8500 }, "Service": { "Name": "shop", "Port": 8080 },
             "node_meta": { "Rack": "A" }
@@ -195,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_later_releases_are_known() {
+    fn keys_of_later_consul_releases_are_known() {
         let parsed = read(&json!({
             "auto_reload_config": true, "partition": "", "locality": { "region": "a", "zone": "b" }, "raft_prevote_disabled": false,
             "server_rejoin_age_max": "604800s", "default_intention_policy": "deny", "disable_kv_key_validation": true,
@@ -215,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn definitions_are_judged_after_unknown_keys() {
+    fn unknown_keys_are_reported_before_definitions_are_validated() {
         let of_a_request =
             json!({ "name": "shop", "port": 8080, "checks": [{ "args": ["/bin/true"], "interval": "5s" }] });
         let parsed = read(&of_a_request).unwrap();
@@ -236,7 +238,7 @@ mod tests {
 
     #[test]
     fn every_supported_key_checks_its_type() {
-        // A mistake below `audit` is only a warning.
+        // Skip the `audit` keys, because invalid values there cause only warnings.
         for key in SETTINGS.iter().flat_map(|setting| setting.keys).filter(|key| !key.starts_with("audit.")) {
             let object = key.rsplit('.').fold(json!([7]), |value, word| json!({ word: value }));
             let error = read(&object).unwrap_err();
@@ -254,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_stands_in_one_row() {
+    fn no_key_is_defined_twice() {
         let mut keys: Vec<&str> = known_keys().collect();
         keys.sort_unstable();
         let twice: Vec<_> = keys.windows(2).filter(|pair| pair[0] == pair[1]).collect();

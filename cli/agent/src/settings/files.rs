@@ -1,4 +1,4 @@
-//! Reads JSON and HCL configuration files, either one by one or from a directory in the order of their names.
+//! Reads and merges JSON and HCL configuration files. The files in a directory are read in order of their names.
 
 use std::fs;
 use std::io;
@@ -8,17 +8,17 @@ use lictor_core::text_file;
 
 use crate::settings::definitions;
 use crate::settings::hcl::{self, Content};
-use crate::settings::{NAMED, ParsedFile, PartialConfig, consequence};
+use crate::settings::{MAX_LISTED_KEYS, ParsedFile, PartialConfig, reason_ignored};
 use crate::support::go::file_reason;
 
-/// The maximum size of a file, which is enough for a hundred thousand services.
-const LONGEST: u64 = 64 << 20;
+/// The maximum size of a configuration file in bytes. This is enough for 100,000 services.
+const MAX_FILE_BYTES: u64 = 64 << 20;
 
 /// Merged content of all configuration files.
 #[derive(Debug, Default)]
 pub(crate) struct Files {
     pub(crate) config: PartialConfig,
-    /// Warnings about keys without effect.
+    /// Warnings about ignored keys, skipped files and other problems that are not errors.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -30,7 +30,7 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// Parses the value of `-config-format`. An empty value selects no format.
+    /// Parses the value of `-config-format`. Returns `None` if the value is empty.
     pub(crate) fn parse(name: &str) -> Result<Option<Self>, String> {
         match name {
             "" => Ok(None),
@@ -54,10 +54,10 @@ impl Files {
     /// Adds the settings of a file, which take precedence over those added earlier.
     fn add(&mut self, name: &str, parsed: ParsedFile) {
         self.config = std::mem::take(&mut self.config).overlaid(parsed.config);
-        // Keys without effect for the same reason share a line.
+        // If several keys are ignored for the same reason, report them in a single warning.
         let mut reasons: Vec<(&str, Vec<String>)> = Vec::new();
         for key in parsed.without_effect {
-            let Some(why) = consequence(&key) else { continue };
+            let Some(why) = reason_ignored(&key) else { continue };
             match reasons.iter_mut().find(|(other, _)| *other == why) {
                 Some((_, keys)) => keys.push(key),
                 None => reasons.push((why, vec![key])),
@@ -84,7 +84,7 @@ pub(crate) fn read(paths: &[PathBuf], format: Option<Format>) -> Result<Files, S
 }
 
 /// Parses the HCL fragments of `-hcl` options.
-pub(crate) fn read_pieces(pieces: &[String]) -> Result<Files, String> {
+pub(crate) fn read_hcl_fragments(pieces: &[String]) -> Result<Files, String> {
     let mut files = Files::default();
     for piece in pieces {
         let parsed = parse("-hcl", piece, Format::Hcl)?;
@@ -93,9 +93,10 @@ pub(crate) fn read_pieces(pieces: &[String]) -> Result<Files, String> {
     Ok(files)
 }
 
-/// Returns `path` if it is a file, or the configuration files in it if it is a directory. Empty files in a directory
-/// are skipped silently, as in Consul, and other skipped files cause a warning. An inaccessible file is an error,
-/// because it may be a broken link to the file with the tokens.
+/// Returns `path` if it is a file, or the configuration files in `path` if it is a directory.
+///
+/// Empty files in a directory are skipped silently, as in Consul. Files with other extensions are skipped with a
+/// warning. An inaccessible file is an error, because it may be a broken link to the file that holds the tokens.
 pub(crate) fn list_files(
     path: &Path,
     format: Option<Format>,
@@ -133,7 +134,7 @@ pub(crate) fn list_files(
     Ok(files)
 }
 
-/// Returns whether a link is named like an editor's lock file: `.#agent.json`.
+/// Returns whether a link has the name of an editor's lock file, such as `.#agent.json`.
 fn is_lock(link: &Path) -> bool {
     link.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".#"))
 }
@@ -145,7 +146,7 @@ fn read_file(file: &Path, format: Option<Format>) -> Result<ParsedFile, String> 
 /// Reads and decodes the text of a file. An error names the file.
 pub(super) fn read_text(file: &Path) -> Result<String, String> {
     let name = file.display();
-    let text = lictor_runtime::read_file(file, LONGEST)
+    let text = lictor_runtime::read_file(file, MAX_FILE_BYTES)
         .map_err(|error| format!("Error reading '{name}': {}", reason(file, &error)))?;
     text_file::decode(&text).map_err(|why| format!("Error decoding '{name}': {why}"))
 }
@@ -175,20 +176,23 @@ pub(super) fn parse(name: &str, text: &str, format: Format) -> Result<ParsedFile
     }
 }
 
-/// Lists the first unknown keys, each with a similar known key as a suggestion. If the keys are the fields of a service
-/// or check, says so instead: users often put the body of an API request into a file.
+/// Formats the first few unknown keys for an error message, and suggests similar known keys. If the keys are the fields
+/// of a service or check, the message instead says that the definition must be wrapped in a `service` or `check`
+/// object. Users often make this mistake by pasting the body of an API request into a file.
 fn unknown_keys(unknown: &[(String, Option<&str>)]) -> String {
-    let owner = definitions::owner(&unknown.iter().map(|(key, _)| &**key).collect::<Vec<_>>());
+    let definition_kind = definitions::definition_kind(&unknown.iter().map(|(key, _)| &**key).collect::<Vec<_>>());
     let name = |(key, suggestion): &(String, Option<&str>)| match suggestion {
-        Some(suggestion) if owner.is_none() => format!("{key} (did you mean {suggestion}?)"),
+        Some(suggestion) if definition_kind.is_none() => format!("{key} (did you mean {suggestion}?)"),
         _ => key.clone(),
     };
-    let named = unknown.iter().take(NAMED).map(name).collect::<Vec<_>>().join(", ");
-    let others = match unknown.len().saturating_sub(NAMED) {
+    let named = unknown.iter().take(MAX_LISTED_KEYS).map(name).collect::<Vec<_>>().join(", ");
+    let others = match unknown.len().saturating_sub(MAX_LISTED_KEYS) {
         0 => String::new(),
         others => format!(" and {others} more"),
     };
-    let place = owner.map(|owner| format!(" (a {owner} definition must be wrapped in \"{owner}\": {{ … }})"));
+    let place = definition_kind.map(|definition_kind| {
+        format!(" (a {definition_kind} definition must be wrapped in \"{definition_kind}\": {{ … }})")
+    });
     named + &others + &place.unwrap_or_default()
 }
 
@@ -228,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn links_that_lead_nowhere_are_errors() {
+    fn broken_symlinks_are_errors() {
         let directory = tempfile::tempdir().unwrap();
         let link = |name: &str, to: &str| std::os::unix::fs::symlink(to, directory.path().join(name)).unwrap();
         fs::write(directory.path().join("..data"), "{\"node_name\": \"a\"}").unwrap();
@@ -243,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_another_kind_are_told_apart() {
+    fn unwrapped_service_and_check_definitions_are_detected() {
         let error = |text| parse("F", text, Format::Json).unwrap_err();
         let service = error(r#"{"Name": "shop", "port": 80, "checks": [{"args": ["a"], "interval": "1s"}]}"#);
         assert!(

@@ -3,28 +3,29 @@
 use lictor_core::hcl::Tree;
 use serde_json::{Map, Value};
 
-use crate::settings::NAMED;
+use crate::settings::MAX_LISTED_KEYS;
 
-/// Keys whose value is a list, to which each block of that name adds an element. Under any other key, a list of one
-/// object is treated as that object.
+/// The keys whose value is a list. Each block with one of these names adds one element to the list. For any other key,
+/// a list that contains a single object is treated as that object.
 const LISTS: [&str; 7] = ["checks", "commands", "params", "segments", "services", "upstreams", "watches"];
 
-/// Keys that may be repeated, each with the key of the list that collects the values.
+/// The keys that may be repeated. Each is paired with the key of the list that collects its values.
 const REPEATED: [(&str, &str); 2] = [("check", "checks"), ("service", "services")];
 
-/// Keys of objects with user-defined field names, which keep their case. All other names are converted to lowercase.
-const NAMED_BY_USERS: [&str; 7] =
+/// The keys of objects with user-defined field names. These field names keep their case, while all other field names
+/// are converted to lowercase.
+const USER_DEFINED_MAPS: [&str; 7] =
     ["header", "http_api_response_headers", "meta", "node_meta", "response_headers", "service_ttl", "tagged_addresses"];
 
-/// Keys that hold a command line. A repeated command replaces the earlier one, while other repeated lists are
-/// concatenated.
+/// The keys that hold a command line. If one of these keys is repeated, the later command replaces the earlier one. All
+/// other repeated lists are concatenated.
 const COMMANDS: [&str; 3] = ["args", "script_args", "scriptargs"];
 
 /// The parsed content of a file.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Content {
     pub(crate) value: Value,
-    /// Remarks about repeated keys for which only the last value is used.
+    /// Warnings about keys that were repeated, where only the last value takes effect.
     pub(crate) remarks: Vec<String>,
 }
 
@@ -48,7 +49,7 @@ impl Content {
         content
     }
 
-    /// Converts the value at `path`, a dot-separated list of keys.
+    /// Converts `tree` to a JSON value. `path` is the location of `tree`, as a dot-separated list of keys.
     fn value_of(&mut self, tree: Tree, path: &str) -> Value {
         match tree {
             Tree::Null => Value::Null,
@@ -58,9 +59,9 @@ impl Content {
             Tree::List(items) => items.into_iter().map(|item| self.value_of(item, path)).collect(),
             Tree::Fields(fields) => {
                 let mut object = Map::new();
-                let is_users = NAMED_BY_USERS.contains(&last(path));
+                let is_user_defined = USER_DEFINED_MAPS.contains(&last(path));
                 for (name, tree) in fields {
-                    let name = if is_users { name } else { name.to_ascii_lowercase() };
+                    let name = if is_user_defined { name } else { name.to_ascii_lowercase() };
                     let value = self.value_of(tree, &below(path, &name));
                     self.put(&mut object, path, name, value);
                 }
@@ -71,8 +72,8 @@ impl Content {
 
     /// Adds a field to `object`, merging objects and lists that have the same name.
     fn put(&mut self, object: &mut Map<String, Value>, path: &str, name: String, value: Value) {
-        let key = if NAMED_BY_USERS.contains(&last(path)) { "" } else { &*name };
-        // Unlike `check` and `service`, a single `watch` is not a setting by itself.
+        let key = if USER_DEFINED_MAPS.contains(&last(path)) { "" } else { &*name };
+        // Unlike `check` and `service`, `watch` is not a setting, so even a single block goes into `watches`.
         if key == "watch" {
             return self.put(object, path, "watches".to_owned(), value);
         }
@@ -101,7 +102,7 @@ impl Content {
             }
             (there, value) => {
                 let remark = format!("{} is set more than once: using the last value", below(path, &name));
-                if self.remarks.len() < NAMED && !self.remarks.contains(&remark) {
+                if self.remarks.len() < MAX_LISTED_KEYS && !self.remarks.contains(&remark) {
                     self.remarks.push(remark);
                 }
                 *there = value;
@@ -157,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_repeated_is_merged_in_both_languages() {
+    fn repeated_keys_are_merged_in_hcl_and_json() {
         for (text, expected) in [
             (
                 r#"{"service": {"name": "a"}, "Service": {"name": "b"}}"#,
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_of_several_values_counts_and_is_told() {
+    fn last_duplicate_value_wins_with_a_warning() {
         for (text, expected, key) in [
             ("server = true server = false", json!({"server": false}), "server"),
             ("server = true\nserver = true", json!({"server": true}), "server"),
@@ -201,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn depth_is_bounded_in_both_languages() {
+    fn nesting_depth_is_limited_in_hcl_and_json() {
         for levels in [17, 100_000] {
             let brackets = "[".repeat(levels) + &"]".repeat(levels);
             for error in [

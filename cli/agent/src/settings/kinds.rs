@@ -14,9 +14,9 @@ use crate::watch;
 /// The bounds of a duration that must be positive.
 pub(super) const ABOVE_ZERO: (Bound<Duration>, Bound<Duration>) = (Bound::Excluded(Duration::ZERO), Bound::Unbounded);
 
-/// Type of a setting in configuration files.
+/// A setting type that can be parsed from a configuration file.
 pub(crate) trait Kind: Sized {
-    /// Name in the reference.
+    /// The name of the type on the configuration reference page.
     const NAME: &'static str;
 
     /// Parses a value and appends any warnings to `remarks`. An error names the key and the allowed values.
@@ -51,17 +51,17 @@ impl From<&str> for AddressTemplate {
     }
 }
 
-/// Type of a setting that may have an option.
+/// A setting type that can also be parsed from a command-line option.
 pub(super) trait Argument: Kind + Clone + Send + Sync + 'static {
     fn parse(text: &str) -> Result<Self, String>;
 
-    /// Configures the value of the command-line option.
+    /// Configures how clap parses the value of the command-line option.
     fn define(argument: Arg) -> Arg {
         argument.value_parser(Self::parse)
     }
 }
 
-/// Type of a setting with a single value, which may have a default and bounds.
+/// A setting type that holds a single value, and can therefore have a default and bounds.
 pub(super) trait Scalar: Argument + PartialOrd {
     fn written(&self) -> String;
 
@@ -71,7 +71,7 @@ pub(super) trait Scalar: Argument + PartialOrd {
     }
 }
 
-/// Reads the value of a key. As in Consul, `null` counts as absent.
+/// Parses the value of `key` and merges it into `setting`. As in Consul, `null` counts as absent.
 pub(super) fn read<T: Kind>(
     setting: &mut Option<T>,
     key: &str,
@@ -92,8 +92,8 @@ pub(super) fn overlay<T: Kind>(setting: &mut Option<T>, over: Option<T>) {
     };
 }
 
-/// Returns the effective value: the given value, which must be within its bounds, or the default.
-pub(super) fn holding<T: Scalar>(
+/// Returns the given value, or the default if the value is absent or empty. Fails if the result is outside `bounds`.
+pub(super) fn effective_value<T: Scalar>(
     key: &str,
     given: Option<&T>,
     default: impl FnOnce() -> T,
@@ -106,7 +106,7 @@ pub(super) fn holding<T: Scalar>(
     }
 }
 
-/// Describes bounds for use in a sentence.
+/// Describes `bounds` in words, such as "from 1 to 10".
 pub(super) fn described<T: Scalar>(bounds: &impl RangeBounds<T>) -> String {
     match (bounds.start_bound(), bounds.end_bound()) {
         (Bound::Included(least), Bound::Included(most)) => format!("from {} to {}", least.written(), most.written()),
@@ -117,7 +117,7 @@ pub(super) fn described<T: Scalar>(bounds: &impl RangeBounds<T>) -> String {
     }
 }
 
-/// Builds the error for a value of the wrong type. For a top-level key it uses Consul's wording, which does not include
+/// Builds the error for a value of the wrong type. For a top-level key, the error uses Consul's wording, which omits
 /// the value.
 fn mistyped(key: &str, expected: &str, kind: &str, value: &Value) -> String {
     let other = match value {
@@ -166,7 +166,7 @@ impl Kind for String {
     const NAME: &'static str = "string";
 
     fn read(key: &str, value: &Value, _: &mut Vec<String>) -> Result<Self, String> {
-        // The value may be a secret.
+        // Omit the value from the error, because it may be a secret.
         let other =
             || if key.contains('.') { format!("'{key}' must be a string") } else { mistyped(key, "", "string", value) };
         value.as_str().map(str::to_owned).ok_or_else(other)
@@ -199,7 +199,7 @@ macro_rules! numbers {
                 if !value.is_number() {
                     return Err(mistyped(key, expected, "int", value));
                 }
-                // Truncate decimals, as Go's decoder does: it reads every JSON number as a float.
+                // Truncate decimals, like Go's decoder, which reads every JSON number as a float.
                 let whole = value.as_i64().or_else(|| value.as_f64().map(|number| number as i64));
                 whole.and_then(|whole| whole.try_into().ok()).ok_or_else(|| wrong(key, expected, value))
             }
@@ -238,7 +238,7 @@ impl Argument for Duration {
 
 impl Scalar for Duration {
     fn written(&self) -> String {
-        // Go writes an hour as 1h0m0s.
+        // Shorten Go's format, which writes one hour as `1h0m0s`.
         let text = duration::format(*self);
         let text = text.strip_suffix("m0s").map_or(text.clone(), |minutes| format!("{minutes}m"));
         text.strip_suffix("h0m").map_or(text.clone(), |hours| format!("{hours}h"))
@@ -353,7 +353,7 @@ impl Kind for Vec<AddressTemplate> {
     }
 
     fn templates(&mut self) -> Vec<&mut String> {
-        // A command may contain the templates of another program.
+        // Skip `exec=` commands, which may contain templates meant for another program.
         self.iter_mut()
             .map(|address| &mut address.0)
             .filter(|text| lictor_core::discovery::command_of(text).is_none())

@@ -1,17 +1,17 @@
 //! The table of the agent's settings, with one row per setting. The configuration file parser, the command-line
-//! options, the help text and the reference page are generated from it.
+//! options, the help text and the reference page are all generated from this table.
 //!
 //! ```text
 //! /// Description for users.
 //! field as "key" | "alias": Type = default, in bounds, "-option=<value>", on reload;
 //! ```
 //!
-//! Only the field and its type are required. Without `as`, the key is the name of the field. `default "words"`
-//! describes a default that depends on other settings.
+//! A row needs only a field name and a type. The key in configuration files is the field name, unless `as` specifies
+//! another key. `default "text"` describes a default that depends on other settings.
 //!
-//! `config.field` is the value as given. `config.field()?` is the effective value: the given value checked against its
-//! bounds, or the default. The compiler warns about a default that is never used. The `plan` module consumes the
-//! settings, and `kinds.rs` defines their types.
+//! `config.field` is the value that the user set, if any. `config.field()?` returns the effective value, which is the
+//! user's value or the default, checked against the bounds. The compiler warns about a default that is never used. The
+//! `plan` module consumes the settings, and `kinds.rs` defines their types.
 
 mod audit;
 mod decimal;
@@ -34,14 +34,14 @@ use std::time::Duration;
 
 pub(crate) use audit::AuditSink;
 pub(crate) use decimal::Decimal;
-pub(crate) use file::{NAMED, ParsedFile};
+pub(crate) use file::{MAX_LISTED_KEYS, ParsedFile};
 use kinds::ABOVE_ZERO;
 pub(crate) use kinds::{AddressTemplate, Kind, wrong};
 use lictor_core::api::agent::{CheckDefinition, ServiceDefinition};
 use lictor_core::api::exec::NamedCommand;
 use lictor_core::protocol::Protocol;
 use table::settings;
-pub(crate) use without_effect::consequence;
+pub(crate) use without_effect::reason_ignored;
 pub use without_effect::{ignored_options, with_ignored_options};
 
 use crate::watch;
@@ -64,7 +64,8 @@ settings! {
         data_dir: String, "-data-dir=<path>";
         /// File to which the agent writes its process ID.
         pid_file: String, "-pid-file=<path>";
-        /// Reloads the configuration within about two seconds when a configuration file or certificate changes.
+        /// Reloads the configuration automatically, within about two seconds of a change to a configuration file or
+        /// certificate file.
         auto_reload_config: bool = false, "-auto-reload-config";
         /// Minimum level of logged messages: `TRACE`, `DEBUG`, `INFO`, `WARN` or `ERR` (case-insensitive).
         log_level: String = "INFO".into(), "-log-level=<level>", on reload;
@@ -89,20 +90,25 @@ settings! {
     "Audit log" {
         /// Records every write that this agent receives through the HTTP API or the web UI.
         audit_enabled as "audit.enabled": bool = false;
-        /// The file of the audit log, as one named block with a `path`. The block may also have `rotate_bytes`,
-        /// `rotate_duration`, `rotate_max_files` and `mode`. Without a sink, the file is `audit.json` in the data directory.
+        /// File to which the agent writes the audit log. For example, `{"main": {"path": "/var/log/audit.json"}}`
+        /// defines a sink (a destination) named `main`. The name is arbitrary, and only one sink is used. Next to
+        /// `path`, you can set `rotate_bytes`, `rotate_duration`, `rotate_max_files` and `mode` (the file's
+        /// permissions). If this setting is absent, the agent writes to `audit.json` in the data directory.
         audit_sink as "audit.sink": BTreeMap<String, AuditSink>;
-        /// Also records reads, including saved snapshots and change streams.
+        /// Also records reads. Saving a snapshot and opening a stream at `/v1/changes` count as reads.
         audit_reads as "audit.reads": bool = false;
-        /// Refuses writes while the audit log cannot be written. Session renewals and check updates are still accepted.
+        /// Rejects write requests while the agent cannot append to its audit log. Session renewals and health check
+        /// updates are still accepted.
         audit_refuse_writes as "audit.refuse_writes_on_failure": bool = false;
-        /// Consul's setting for recording requests between agents. Lictor does not record them, and warns if it is true.
+        /// Consul's setting for recording requests between agents. Lictor does not record these requests, and logs a
+        /// warning if this setting is true.
         audit_rpc_enabled as "audit.rpc_enabled": bool = false;
     }
     "Scheduled snapshots" {
-        /// Existing directory in which this server saves snapshots while it is the leader. Set it on all servers.
+        /// Directory in which this server, while it is the leader, saves snapshots (backups) of the cluster's data. The
+        /// directory must exist. Set it on all servers, because any server can become the leader.
         backup_directory as "backup.directory": String;
-        /// Time between two scheduled snapshots of the datacenter.
+        /// Time between two scheduled snapshots.
         backup_interval as "backup.interval": Duration = HOUR, in Duration::from_secs(1)..=8760 * HOUR;
         /// Number of scheduled snapshots to keep in the directory.
         backup_retain as "backup.retain": usize = 30, in 1..;
@@ -113,11 +119,12 @@ settings! {
         prometheus_retention_time as "telemetry.prometheus_retention_time": Duration = Duration::ZERO;
         /// Host and port of a statsd server, which receives the metrics over UDP every 10 seconds.
         statsd_address as "telemetry.statsd_address" | "statsd_addr": String;
-        /// Omits the host name from gauge names in the JSON and statsd output. Prometheus metric names never include
-        /// the host name.
+        /// Omits the host name from the names of gauge metrics in the JSON and statsd output. Prometheus metric names
+        /// never include the host name.
         disable_hostname as "telemetry.disable_hostname": bool = false;
-        /// Rules that include (`+`) or exclude (`-`) metrics by the prefix of their dotted name, such as
-        /// `["-consul.api"]`. The longest matching prefix wins.
+        /// Rules that include (`+`) or exclude (`-`) metrics by name prefix. For example, `["-consul.api"]` excludes
+        /// `consul.api.http`. Write the prefixes with dots, even for Prometheus. If several rules match, the longest
+        /// prefix wins.
         prefix_filter as "telemetry.prefix_filter": Vec<String>, on reload;
         /// Includes the metrics that match no rule in `telemetry.prefix_filter`.
         filter_default as "telemetry.filter_default": bool = true, on reload;
@@ -136,31 +143,35 @@ settings! {
         /// Creates a new cluster with this server as its only server. Never set this on more than one server of a
         /// cluster.
         bootstrap: bool = false, "-bootstrap";
-        /// IP addresses or host names of agents in the cluster to join. One agent is enough. The agent retries until
-        /// one of them responds. An entry `exec=COMMAND` stands for the addresses that the command prints.
+        /// IP addresses or host names of existing agents through which this agent joins the cluster. One address is
+        /// enough. This agent retries until one of the listed agents responds. For an entry of the form `exec=COMMAND`,
+        /// the agent runs the command and uses the addresses that it prints.
         retry_join: Vec<AddressTemplate>, "-retry-join=<address>";
-        /// Time between attempts to join. Unless `retry_max` is set, the first pauses are shorter: 1s, 2s, 4s and so on.
+        /// Time between attempts to join through `retry_join`. Unless `retry_max` is set, the delay starts at 1s and
+        /// doubles until it reaches this value.
         retry_interval: Duration = Duration::from_secs(30), in ABOVE_ZERO, "-retry-interval=<duration>";
         /// Maximum number of attempts to join. The agent exits if they all fail. 0 means no limit.
         retry_max: u32 = 0, "-retry-max=<number>";
-        /// Addresses of agents in the cluster to join at startup, without retries. The agent exits if none of them
-        /// responds.
+        /// Addresses of existing agents through which this agent joins the cluster at startup. This agent does not
+        /// retry, and exits if none of the listed agents responds.
         start_join: Vec<AddressTemplate>, "-join=<address>";
         /// Rejoins the previous cluster at startup, even if the agent left it gracefully.
         rejoin_after_leave: bool = false, "-rejoin";
-        /// Leaves the cluster gracefully on SIGTERM. If an agent stops without leaving, the other agents mark it as
-        /// failed.
-        leave_on_terminate: bool, default "false on servers, true on clients";
-        /// Stops without leaving the cluster on SIGINT (Ctrl-C).
-        skip_leave_on_interrupt: bool, default "true on servers, false on clients";
+        /// Leaves the cluster gracefully on SIGTERM, by announcing the departure to the other agents. If an agent stops
+        /// without leaving, the other agents mark it as failed.
+        leave_on_terminate: bool, default "false on servers, true on client agents";
+        /// On SIGINT (Ctrl-C), stops the agent without first leaving the cluster.
+        skip_leave_on_interrupt: bool, default "true on servers, false on client agents";
         /// How long the agent keeps serving requests after it has left the cluster.
         leave_drain_time as "performance.leave_drain_time": Duration = Duration::ZERO;
     }
     "Addresses" {
         /// IP address on which the agent listens for other agents.
         bind_addr: AddressTemplate, default "0.0.0.0, or 127.0.0.1 with `-dev`", "-bind=<address>";
-        /// IP address that other agents use to reach this agent. Set it if it differs from `bind_addr`.
-        advertise_addr: AddressTemplate, default "`bind_addr`, or the address of the default route", "-advertise=<address>";
+        /// IP address that other agents use to reach this agent. Set it if other agents cannot use `bind_addr`, for
+        /// example because of NAT.
+        advertise_addr: AddressTemplate, default "`bind_addr`, or, if that is 0.0.0.0, the address of the interface \
+            with the default route", "-advertise=<address>";
         /// Space-separated IP addresses on which the agent serves HTTP, HTTPS and DNS. Use `unix:///path` for a Unix
         /// socket.
         client_addr: AddressTemplate = "127.0.0.1".into(), "-client=<address>";
@@ -183,11 +194,11 @@ settings! {
     "Ports" {
         /// Port for the HTTP API. -1 disables it.
         http_port as "ports.http": i32 = 8500, in ..=65535, "-http-port=<port>";
-        /// Port for the HTTP API over TLS, which requires `cert_file` and `key_file`. -1 disables it.
+        /// Port for the HTTP API over TLS. -1 disables it. Enabling it requires `cert_file` and `key_file`.
         https_port as "ports.https": i32 = -1, in ..=65535, "-https-port=<port>";
         /// Port for DNS. -1 disables it.
         dns_port as "ports.dns": i32 = 8600, in ..=65535, "-dns-port=<port>";
-        /// Port on which a server accepts requests from other agents (TCP).
+        /// TCP port on which a server accepts requests from other agents.
         server_port as "ports.server": i32 = 8300, in 0..=65535, "-server-port=<port>";
         /// Port for gossip within the datacenter (TCP and UDP).
         serf_lan_port as "ports.serf_lan": i32 = 8301, in 0..=65535, "-serf-lan-port=<port>";
@@ -198,42 +209,49 @@ settings! {
     "HTTP" {
         /// Serves the web UI at `/ui/`.
         ui as "ui_config.enabled" | "ui": bool, default "false, or true with `-dev`", "-ui";
-        /// Host names that web browsers may use to reach the API, in addition to `localhost` and the node name.
+        /// Host names that web browsers may use to reach the API, in addition to `localhost` and the node name. The
+        /// agent rejects browser requests for other host names, to prevent DNS rebinding.
         http_allowed_hosts: Vec<String>;
-        /// Path prefixes, such as `/v1/acl`, for which every request gets status 403.
+        /// Path prefixes to block, such as `/v1/acl`. Every request for a blocked path gets status 403.
         block_endpoints as "http_config.block_endpoints": Vec<String>;
-        /// Networks in CIDR notation whose clients may write through the HTTP API. Other clients may only read.
+        /// Networks from which the HTTP API accepts writes, in CIDR notation. Requests from other addresses may only
+        /// read.
         allow_write_http_from as "http_config.allow_write_http_from": Vec<String>, default "all addresses", "-allow-write-http-from=<network>";
         /// Headers that the API adds to each response.
         http_api_response_headers | "http_config.response_headers": BTreeMap<String, String>;
-        /// Maximum number of open connections from one IP address to the HTTP API.
-        http_max_conns_per_client as "limits.http_max_conns_per_client": usize, default "three quarters of the limit \
-            for all addresses together", on reload;
-        /// Name or ID of the user that owns the Unix sockets.
+        /// Maximum number of open connections to the HTTP API from a single IP address. The API also has a [total
+        /// connection limit](limits.md#connections), which the agent derives from its limit on open files.
+        http_max_conns_per_client as "limits.http_max_conns_per_client": usize, default "75% of the API's total \
+            connection limit", on reload;
+        /// Name or ID of the user that owns the Unix sockets on which the agent serves the API.
         socket_user as "unix_sockets.user": String, default "the agent's user";
-        /// Name or ID of the group that owns the Unix sockets.
+        /// Name or ID of the group that owns the Unix sockets on which the agent serves the API.
         socket_group as "unix_sockets.group": String, default "the agent's group";
         /// Permissions of the Unix sockets, in octal. For example, `"0660"` gives the group access.
         socket_mode as "unix_sockets.mode": String, default "set by the umask";
     }
     "Request limits" {
-        /// Maximum size of a key's value in bytes, up to 4194304 (4 MiB). Set it on every agent that a request passes
-        /// through.
-        kv_max_value_size as "limits.kv_max_value_size": usize, default "524288";
-        /// Maximum size of a transaction's request body in bytes, up to 8388608 (8 MiB). If `limits.kv_max_value_size`
-        /// is set to more, that size applies.
-        txn_max_req_len as "limits.txn_max_req_len": usize, default "4194304, of which keys and values may take half";
-        /// Average number of requests per second that a client agent sends to the servers for its API clients.
+        /// Maximum size of a value in the key-value store, in bytes. The highest supported setting is 4194304 (4 MiB).
+        /// Set it on the servers and on every client agent that forwards such values.
+        kv_max_value_size as "limits.kv_max_value_size": usize, default "524288 (512 KiB)";
+        /// Maximum size of a transaction's request body in bytes. The highest supported setting is 8388608 (8 MiB). If
+        /// you set both this setting and `limits.kv_max_value_size`, the larger value is the limit. With the
+        /// default settings, there is a second limit: the keys and values in a transaction may total at most 2 MiB.
+        txn_max_req_len as "limits.txn_max_req_len": usize, default "4194304 (4 MiB)";
+        /// Average number of requests per second that a client agent may send to the servers on behalf of the
+        /// applications that call it.
         rpc_rate as "limits.rpc_rate": Decimal, default "no limit", on reload;
-        /// Number of requests that a client agent may send at once before `limits.rpc_rate` applies. 0 means the
-        /// default.
+        /// Number of requests that a client agent may send in one burst before `limits.rpc_rate` throttles it. 0
+        /// selects the default.
         rpc_max_burst as "limits.rpc_max_burst": u32 = 1000, on reload;
-        /// What a server does with requests beyond its read and write rates: `enforcing` rejects them, `permissive`
-        /// only counts them in a metric, and `disabled` ignores the rates.
+        /// How a server handles requests that exceed `read_rate` or `write_rate`: `enforcing` rejects them,
+        /// `permissive` serves them but counts them in a metric, and `disabled` ignores the limits.
         request_limits_mode as "limits.request_limits.mode": String = "disabled".into(), on reload;
-        /// Average number of reads per second that a server accepts. A burst may use the allowance of ten seconds.
+        /// Average number of reads per second that a server accepts. A burst may contain ten times as many. For
+        /// example, a rate of 100 lets an idle server accept 1,000 requests at once.
         read_rate as "limits.request_limits.read_rate": Decimal, default "no limit", on reload;
-        /// Average number of writes per second that a server accepts. A burst may use the allowance of ten seconds.
+        /// Average number of writes per second that a server accepts. A burst may contain ten times as many. For
+        /// example, a rate of 100 lets an idle server accept 1,000 requests at once.
         write_rate as "limits.request_limits.write_rate": Decimal, default "no limit", on reload;
     }
     "DNS" {
@@ -241,26 +259,29 @@ settings! {
         domain: String = "consul".into(), "-domain=<name>";
         /// Additional domain under which the agent serves the same records.
         alt_domain: String, "-alt-domain=<name>";
-        /// Addresses or host names of upstream DNS servers. Queries for names outside the domain are forwarded to these
-        /// servers in order, or refused if there are none.
+        /// Addresses or host names of upstream DNS servers. The agent forwards queries for names outside its domain to
+        /// these servers, in order. Without upstream servers, the agent refuses such queries.
         recursors | "recursor": Vec<String>, "-recursor=<address>", on reload;
-        /// Timeout for each of the `recursors`.
+        /// How long the agent waits for a response from each upstream DNS server in `recursors`.
         dns_recursor_timeout as "dns_config.recursor_timeout": Duration = Duration::from_secs(2), on reload;
         /// Omits service instances from DNS answers if they have a check in the warning state. Instances with a
         /// critical check are always omitted.
         dns_only_passing as "dns_config.only_passing": bool = false, on reload;
         /// TTL of DNS records for nodes.
         dns_node_ttl as "dns_config.node_ttl": Duration = Duration::ZERO, on reload;
-        /// TTL of DNS records for services, by service name: `{"web": "10s", "db*": "5s", "*": "1s"}`.
+        /// TTL of DNS records for services, by service name, such as `{"web": "10s", "db*": "5s", "*": "1s"}`. A
+        /// trailing `*` matches any suffix.
         dns_service_ttl as "dns_config.service_ttl": BTreeMap<String, String>, default "0s for all services", on reload;
-        /// Allows any server to answer DNS queries, not only the leader. Answers may then be slightly stale.
+        /// Allows the data for DNS answers to come from any server, not only from the leader. Answers may then be
+        /// slightly stale.
         dns_allow_stale as "dns_config.allow_stale": bool = true, on reload;
         /// Maximum staleness of an answer from a follower. If the follower's data is older, the query goes to the
         /// leader.
         dns_max_stale as "dns_config.max_stale": Duration = 87_600 * HOUR, on reload;
         /// Maximum number of addresses in a UDP response to a client that does not use EDNS. 0 selects the default.
         dns_udp_answer_limit as "dns_config.udp_answer_limit": usize = 3, on reload;
-        /// Sets the TC flag on truncated responses, so that clients retry over TCP.
+        /// Sets the TC (truncated) flag on a UDP response that omits some service instances, so that the DNS client
+        /// retries over TCP.
         dns_enable_truncate as "dns_config.enable_truncate": bool = false, on reload;
         /// Disables name compression in responses, for clients that do not support it.
         dns_disable_compression as "dns_config.disable_compression": bool = false, on reload;
@@ -270,11 +291,14 @@ settings! {
         services | "service": Vec<ServiceDefinition>, on reload;
         /// Health checks for the node itself, or for services that are registered through the HTTP API.
         checks | "check": Vec<CheckDefinition>, on reload;
-        /// Handlers that the agent runs when a key, a service or another watched object changes.
+        /// Watches that the agent runs. A watch invokes a handler, such as a command, whenever a key, a service or
+        /// another object changes.
         watches: Vec<watch::Definition>, on reload;
-        /// Allows script checks (checks that run a command) both in configuration files and through the HTTP API. If
-        /// neither this setting nor `enable_local_script_checks` is set, configuration files may define script checks,
-        /// but registering one through the API requires the `agent:write` permission.
+        /// Allows script checks (checks that run a command) both in configuration files and through the HTTP API.
+        /// Omitting this setting is not the same as setting it to false. If both this setting and
+        /// `enable_local_script_checks` are omitted, configuration files may define script checks, and the API accepts
+        /// them only from some callers. Where `acl_enforce_version_8` is in effect, the caller needs the `agent:write`
+        /// permission. Otherwise, the caller must be on the agent's own machine.
         enable_script_checks: bool, default "not set", "-enable-script-checks";
         /// Allows script checks in configuration files only. Has no effect if `enable_script_checks` is true.
         enable_local_script_checks: bool, default "not set", "-enable-local-script-checks";
@@ -286,32 +310,38 @@ settings! {
         check_reap_interval: Duration = Duration::from_secs(15), in ABOVE_ZERO;
         /// Prevents `lictor exec` from running commands on this node.
         disable_remote_exec: bool, default "true, or false with `-dev`";
-        /// Commands that `lictor exec -name` can run on this node. Each has a `name` and `args`, and may have `params`
-        /// and a `timeout`.
+        /// Predefined commands that `lictor exec -name=NAME` can run on this node. Each command has a `name` and `args`
+        /// (the program and its arguments). It may also have `params` (values that the caller supplies) and a
+        /// `timeout`.
         exec_commands as "exec.commands": BTreeMap<String, NamedCommand>, on reload;
-        /// Rejects all remote commands and scripts except those in `exec.commands`.
+        /// Allows `lictor exec` to run only the commands in `exec.commands` on this node, and no other commands or
+        /// scripts.
         exec_only_named_commands as "exec.only_named_commands": bool = false, on reload;
-        /// Minimum time to live (TTL) of a session. Clients use sessions to hold locks. 0s selects the default.
+        /// Shortest time to live (TTL) that a session may have. Applications use sessions to hold locks. 0s selects the
+        /// default.
         session_ttl_min: Duration = Duration::from_secs(10), in ..=24 * HOUR;
     }
     "Access control" {
-        /// Enables access control, and names the datacenter whose servers store the ACL tokens.
+        /// Datacenter whose servers store the ACL tokens. Setting it also enables access control. This is the older
+        /// alternative to `acl.enabled` with `primary_datacenter`.
         acl_datacenter: String;
-        /// Enables access control, with the ACL tokens stored in `primary_datacenter`. A server refuses to start if
-        /// `acl_default_policy` is `deny` while access control is disabled. To allow that combination, set
-        /// `acl.enabled` to false explicitly.
+        /// Enables access control, with the ACL tokens stored in `primary_datacenter`. Without access control, every
+        /// request is allowed, even if `acl_default_policy` is `deny`. To catch that mistake, a server with the `deny`
+        /// policy refuses to start if both `acl.enabled` and `acl_datacenter` are omitted. Set `acl.enabled` to true to
+        /// enforce the policy, or to false to confirm that you want no access control.
         acl_enabled as "acl.enabled": bool, default "true if `acl_datacenter` is set, otherwise false";
         /// Datacenter whose servers store the ACL tokens when `acl.enabled` is true.
         primary_datacenter: String, default "`datacenter`";
         /// Policy for requests that match none of the token's rules: `allow` or `deny`.
         acl_default_policy | "acl.default_policy": String = "allow".into();
-        /// Policy that applies while no server is available to look up a token: `allow`, `deny` or `extend-cache`. With
-        /// `extend-cache`, the agent keeps using cached permissions after they expire.
+        /// How the agent treats a request while no server is available to look up the request's token: `allow`, `deny`
+        /// or `extend-cache`. With `extend-cache`, the agent keeps using cached permissions after they expire.
         acl_down_policy | "acl.down_policy": String = "extend-cache".into();
         /// Secret of the initial management token, which has all permissions. The leader creates the token. Choose a
-        /// long secret, and set it only on servers.
+        /// long secret, and put it only in the servers' configuration.
         acl_master_token | "acl.tokens.master" | "acl.tokens.initial_management": String;
-        /// Default token for requests that do not include a token.
+        /// Token that the agent uses for requests that do not include a token. If this setting is omitted, such
+        /// requests use the built-in anonymous token.
         acl_token | "acl.tokens.default": String, default "the anonymous token", on reload;
         /// Token that the agent uses for internal operations, such as registering its node.
         acl_agent_token | "acl.tokens.agent": String, default "`acl_token`", on reload;
@@ -321,21 +351,23 @@ settings! {
         acl_replication_token | "acl.tokens.replication": String, on reload;
         /// Token that the agent uses to answer DNS queries.
         acl_dns_token as "acl.tokens.dns": String, default "`acl_token`", on reload;
-        /// Token used to register services and checks from configuration files, unless their definition has a `token`.
+        /// Token that the agent uses to register the services and checks in configuration files. A `token` in the
+        /// definition of a service or check takes precedence.
         acl_config_file_token as "acl.tokens.config_file_service_registration": String, default "`acl_token`", on reload;
         /// How long an agent caches the permissions of a token.
         acl_ttl | "acl.token_ttl": Duration, default "30s";
-        /// How long an agent caches a policy. A token is cached together with its policies, so the agent uses the
-        /// shorter of this value and `acl_ttl`.
+        /// How long an agent caches a policy (a named set of rules). A token is cached together with its policies, so
+        /// the shorter of this value and `acl_ttl` applies to both.
         acl_policy_ttl as "acl.policy_ttl": Duration, default "`acl_ttl`";
-        /// How long an agent caches a role. A token is cached together with its roles, so the agent uses the shorter of
-        /// this value and `acl_ttl`.
+        /// How long an agent caches a role (a named set of policies). A token is cached together with its roles, so the
+        /// shorter of this value and `acl_ttl` applies to both.
         acl_role_ttl as "acl.role_ttl": Duration, default "`acl_ttl`";
-        /// Saves the agent's tokens to the data directory when they are set with `lictor acl set-agent-token`. Saved
-        /// tokens override the tokens in the configuration.
+        /// Saves tokens that you set with `lictor acl set-agent-token` in the data directory, so that they survive a
+        /// restart. Saved tokens override the tokens in the configuration.
         acl_enable_token_persistence as "acl.enable_token_persistence": bool = false;
-        /// Extends ACL enforcement to nodes, agents and sessions. If this setting is false, anyone who can reach the
-        /// HTTP API can run commands by registering a script check.
+        /// Extends access control to operations on nodes, agents and sessions, as Consul has done since version 0.8. If
+        /// this setting is false, those operations need no token. Anyone from whom the API accepts script checks (see
+        /// `enable_script_checks`) can then run commands on the node.
         acl_enforce_version_8: bool, default "true if `acl.enabled` is true, otherwise false";
         /// Requires the `key:list` permission, instead of `key:read`, to list the keys under a prefix.
         acl_enable_key_list_policy | "acl.enable_key_list_policy": bool = false;
@@ -351,19 +383,19 @@ settings! {
         key_file | "tls.defaults.key_file": String, on reload;
         /// Minimum accepted TLS version: `tls12` or `tls13`.
         tls_min_version | "tls.defaults.tls_min_version": String = "tls12".into(), on reload;
-        /// Requires a certificate on all incoming connections, both from other agents and from HTTPS clients.
+        /// Requires other agents and HTTPS clients to present a certificate when they connect to this agent.
         verify_incoming | "tls.defaults.verify_incoming": bool = false, on reload;
-        /// Requires a certificate on incoming connections from other agents.
+        /// Requires other agents to present a certificate when they connect to this agent.
         verify_incoming_rpc: bool = false, on reload;
         /// Requires a certificate from HTTPS clients.
         verify_incoming_https: bool = false, on reload;
         /// Uses TLS for outgoing connections to other agents, and verifies their certificates.
         verify_outgoing | "tls.defaults.verify_outgoing" | "tls.internal_rpc.verify_outgoing": bool = false, on reload;
-        /// Accepts an agent as a server only if its certificate is valid for `server.<datacenter>.<domain>`. Implies
-        /// `verify_outgoing`.
+        /// Accepts another agent as a server only if that agent's certificate is valid for
+        /// `server.<datacenter>.<domain>`. Implies `verify_outgoing`.
         verify_server_hostname | "tls.defaults.verify_server_hostname" | "tls.internal_rpc.verify_server_hostname": bool = false, on reload;
-        /// Comma-separated list of the allowed cipher suites, such as `TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384`. A list
-        /// that names no TLS 1.3 suite does not restrict TLS 1.3.
+        /// Comma-separated list of the allowed cipher suites, such as `TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384`. If the
+        /// list contains no TLS 1.3 suite, all TLS 1.3 suites are allowed.
         tls_cipher_suites | "tls.defaults.tls_cipher_suites": String, default "all supported suites", on reload;
         /// Makes a server issue certificates to client agents. Requires `verify_server_hostname`.
         auto_encrypt_allow_tls as "auto_encrypt.allow_tls": bool = false;
@@ -390,8 +422,8 @@ settings! {
         https_min_version as "tls.https.tls_min_version": String, default "`tls_min_version`", on reload;
         /// Overrides `tls_cipher_suites` for HTTPS clients.
         https_cipher_suites as "tls.https.tls_cipher_suites": String, default "`tls_cipher_suites`", on reload;
-        /// Requires a certificate from HTTPS clients. If set to false, it overrides the top-level `verify_incoming` for
-        /// these connections.
+        /// Requires a certificate from HTTPS clients. An explicit false exempts HTTPS clients even if the top-level
+        /// `verify_incoming` is true.
         https_verify_incoming as "tls.https.verify_incoming": bool, default "`verify_incoming_https`", on reload;
     }
     "Certificates for connections between agents only" {
@@ -407,17 +439,19 @@ settings! {
         rpc_min_version as "tls.internal_rpc.tls_min_version": String, default "`tls_min_version`", on reload;
         /// Overrides `tls_cipher_suites` for connections between agents.
         rpc_cipher_suites as "tls.internal_rpc.tls_cipher_suites": String, default "`tls_cipher_suites`", on reload;
-        /// Requires a certificate from other agents. If set to false, it overrides the top-level `verify_incoming` for
-        /// these connections.
+        /// Requires a certificate from other agents. An explicit false exempts other agents even if the top-level
+        /// `verify_incoming` is true.
         rpc_verify_incoming as "tls.internal_rpc.verify_incoming": bool, default "`verify_incoming_rpc`", on reload;
     }
     "Gossip" {
         /// Key that encrypts messages between agents. It must be the same on all agents. Generate a key with
         /// `lictor keygen`. Keys installed with `lictor keyring` override this setting.
         encrypt: String, "-encrypt=<key>";
-        /// Drops unencrypted gossip. Set it to false only while you enable encryption in a running cluster.
+        /// Drops unencrypted gossip. Set it to false only temporarily, while you migrate a running cluster to encrypted
+        /// gossip.
         encrypt_verify_incoming: bool = true;
-        /// Encrypts outgoing gossip. Set it to false only while you enable encryption in a running cluster.
+        /// Encrypts outgoing gossip. Set it to false only temporarily, while you migrate a running cluster to encrypted
+        /// gossip.
         encrypt_verify_outgoing: bool = true;
         /// Time after which a failed agent is removed from the member list.
         reconnect_timeout: Duration = 72 * HOUR, in 8 * HOUR..;
@@ -425,30 +459,32 @@ settings! {
         lan_probe_interval as "gossip_lan.probe_interval": Duration = Duration::from_secs(1), in ABOVE_ZERO;
         /// Timeout for the response to a probe. It must not exceed `gossip_lan.probe_interval`.
         lan_probe_timeout as "gossip_lan.probe_timeout": Duration = Duration::from_millis(500), in ABOVE_ZERO;
-        /// Multiplier for the suspicion timeout. A member that misses a probe is marked as failed unless it responds
-        /// within this timeout. Higher values mean fewer false alarms but slower failure detection.
+        /// Multiplier for the suspicion timeout. A member that does not answer a probe becomes suspect, and is marked
+        /// as failed unless it responds within the suspicion timeout. Higher values mean fewer false alarms but slower
+        /// failure detection.
         lan_suspicion_mult as "gossip_lan.suspicion_mult": u32 = 4, in 1..;
         /// Interval between rounds of gossip.
         lan_gossip_interval as "gossip_lan.gossip_interval": Duration = Duration::from_millis(200), in ABOVE_ZERO;
         /// Number of members to which the agent sends gossip in each round.
         lan_gossip_nodes as "gossip_lan.gossip_nodes": u16 = 3, in 1..;
-        /// Multiplier for retransmissions. The number of retransmissions of each gossip update is this value multiplied
-        /// by the logarithm of the cluster size.
+        /// Multiplier for how often the agent sends each gossip update. The number of transmissions is
+        /// `retransmit_mult * ceil(log10(members + 1))`.
         lan_retransmit_mult as "gossip_lan.retransmit_mult": u32 = 4, in 1..;
         /// Stops the agent from publishing its network coordinate, which is used to estimate round-trip times. Queries
-        /// with `?near=` then sort this node last.
+        /// that sort nodes by round-trip time (`?near=`) then list this node last.
         disable_coordinates: bool = false;
     }
     "Remote datacenters" {
-        /// Addresses of servers in remote datacenters to join. One server is enough. This server retries until one of
-        /// them responds. An entry `exec=COMMAND` stands for the addresses that the command prints.
+        /// Addresses of servers in remote datacenters, through which this server joins the gossip between datacenters.
+        /// One address is enough. This server retries until one of the listed servers responds. For an entry of the
+        /// form `exec=COMMAND`, the agent runs the command and uses the addresses that it prints.
         retry_join_wan: Vec<AddressTemplate>, "-retry-join-wan=<address>";
         /// Time between attempts to join a remote datacenter.
         retry_interval_wan: Duration = Duration::from_secs(30), in ABOVE_ZERO, "-retry-interval-wan=<duration>";
         /// Maximum number of attempts to join a remote datacenter. The server exits if they all fail. 0 means no limit.
         retry_max_wan: u32 = 0, "-retry-max-wan=<number>";
-        /// Addresses of servers in remote datacenters to join at startup, without retries. The server exits if none of
-        /// them responds.
+        /// Like `retry_join_wan`, but without retries. This server exits at startup if none of the listed servers
+        /// responds.
         start_join_wan: Vec<AddressTemplate>, "-join-wan=<address>";
         /// IP address that remote datacenters use to reach this node.
         advertise_addr_wan: AddressTemplate, default "`advertise_addr`", "-advertise-wan=<address>";
@@ -457,11 +493,12 @@ settings! {
         advertise_serf_wan as "advertise_addrs.serf_wan": String, default "`advertise_addr_wan` and `ports.serf_wan`";
         /// IP address on which a server listens for gossip between datacenters.
         serf_wan_bind as "serf_wan" | "serf_wan_bind": AddressTemplate, default "`bind_addr`", "-serf-wan-bind=<address>";
-        /// Makes responses about a remote datacenter show each node's `advertise_addr_wan` instead of its local
-        /// address.
+        /// When this agent returns nodes of a remote datacenter, reports each node's `advertise_addr_wan` instead of
+        /// the address that the node has within its own datacenter.
         translate_wan_addrs: bool = false;
-        /// ID of this datacenter. Set it only if you rebuild a lost datacenter under the same name. Use the ID of the
-        /// lost datacenter, which appears in the logs of the remote datacenters.
+        /// ID of this datacenter, which the servers normally generate. Set it only if you rebuild a lost datacenter
+        /// under the same name, so that remote datacenters accept the replacement. Use the lost datacenter's ID, which
+        /// you can copy from the logs of the remote servers.
         datacenter_id: String, "-datacenter-id=<uuid>";
         /// Time after which a failed server of a remote datacenter is removed from the member list.
         reconnect_timeout_wan: Duration = 72 * HOUR, in 8 * HOUR..;
@@ -479,22 +516,25 @@ settings! {
         wan_retransmit_mult as "gossip_wan.retransmit_mult": u32 = 4, in 1..;
     }
     "Servers" {
-        /// Multiplier for the raft timeouts, which determine how long servers wait for an unresponsive leader before
-        /// they elect a new one. Use a higher value for slow disks or networks.
+        /// Multiplier for the raft timeouts. These timeouts determine how long servers wait for an unresponsive leader
+        /// before they elect a new one. Use a higher value for slow disks or networks.
         raft_multiplier as "performance.raft_multiplier": u32 = 5, default "5, or 1 with `-dev`", in 1..=10;
-        /// Maximum number of open connections from one IP address to the ports that other agents use.
-        rpc_max_conns_per_client as "limits.rpc_max_conns_per_client": usize, default "three quarters of the limit \
-            for all addresses together", on reload;
+        /// Maximum number of open connections from a single IP address to each of `ports.server`, `ports.serf_lan` and
+        /// `ports.serf_wan`. Each port also has a [total connection limit](limits.md#connections), which the agent
+        /// derives from its limit on open files.
+        rpc_max_conns_per_client as "limits.rpc_max_conns_per_client": usize, default "75% of the port's total \
+            connection limit", on reload;
         /// Consul protocol version, accepted for compatibility. Lictor behaves the same with 2 and 3.
         protocol: i64, default "2", in PROTOCOLS, "-protocol=<number>";
         /// Highest version of Lictor's agent-to-agent protocol that this agent uses. The cluster switches to a new
-        /// version only when all servers allow it. To keep a downgrade possible during an upgrade, set this to the
-        /// previous version on one server.
+        /// version only when all servers allow it. To be able to roll back an upgrade, set `max_protocol` on one server
+        /// to the newest protocol version that the old release supports.
         max_protocol: u16 = Protocol::NEWEST.0, default "the newest supported version", in Protocol::default().0.., "-max-protocol=<number>";
     }
     "Initial autopilot settings" {
-        /// Removes failed servers once other servers have replaced them. To change the autopilot settings of an
-        /// existing cluster, use `lictor operator autopilot set-config`.
+        /// Lets autopilot, the leader's monitor of server health, remove failed servers from the raft configuration,
+        /// for example once a replacement is ready. The settings in this table apply only to a new cluster. To change
+        /// them in an existing cluster, use `lictor operator autopilot set-config`.
         cleanup_dead_servers as "autopilot.cleanup_dead_servers": bool = true;
         /// Maximum time that a server can be out of contact with the leader and still be considered healthy.
         last_contact_threshold as "autopilot.last_contact_threshold": Duration = Duration::from_millis(200);

@@ -1,4 +1,4 @@
-//! The options of `lictor agent` that are generated from the table of settings.
+//! Generates options of `lictor agent` from the table of settings.
 
 use clap::error::Error;
 use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches};
@@ -7,7 +7,7 @@ use super::kinds::{Argument, overlay};
 use super::table::Setting;
 use super::{PartialConfig, SETTINGS};
 
-/// Returns the value of an option. The values of a repeated list or map option are merged.
+/// Returns the value of an option. If a list option or a map option is repeated, its values are merged.
 pub(super) fn given<T: Argument>(matches: &ArgMatches, id: &str) -> Option<T> {
     let mut given = None;
     matches.get_many(id).into_iter().flatten().cloned().for_each(|value| overlay(&mut given, Some(value)));
@@ -16,7 +16,7 @@ pub(super) fn given<T: Argument>(matches: &ArgMatches, id: &str) -> Option<T> {
 
 /// Returns the text of `lictor agent -help` for an option.
 fn help(setting: &Setting, is_repeated: bool) -> String {
-    let mut help = setting.sentence.trim_start().to_owned();
+    let mut help = setting.description.trim_start().to_owned();
     if is_repeated {
         help += " Can be specified multiple times.";
     }

@@ -5,12 +5,12 @@ use std::path::Path;
 
 use super::SETTINGS;
 use super::table::Setting;
-use super::without_effect::{PROMISES, WITHOUT_EFFECT};
+use super::without_effect::{UNSUPPORTED_FEATURES, WITHOUT_EFFECT};
 
-/// The line after which the generated tables start.
+/// The marker line in the reference page. The generated tables start after this line.
 const MARK: &str = "<!-- From cli/agent/src/settings, by LICTOR_WRITE=1 cargo test -p lictor-agent reference -->\n";
 
-/// Makes a row of a table.
+/// Formats a row of a Markdown table.
 fn row(cells: &[&str]) -> String {
     format!("| {} |\n", cells.join(" | "))
 }
@@ -29,7 +29,7 @@ fn setting(setting: &Setting) -> String {
     let reload = if setting.is_reloaded { "yes" } else { "no" };
     let (default, bounds) = ((setting.default)(), (setting.bounds)());
     let keys = code(setting.keys.iter().copied());
-    row(&[&keys, &code(option), setting.kind, &default, &bounds, reload, setting.sentence.trim()])
+    row(&[&keys, &code(option), setting.kind, &default, &bounds, reload, setting.description.trim()])
 }
 
 fn tables() -> String {
@@ -62,9 +62,9 @@ fn tables() -> String {
         text += &row(&[&code(some.keys.iter().copied()), &options, some.why]);
     }
     text += &heading("Rejected settings", &["key", "advice"]);
-    for promise in PROMISES {
-        let names = promise.names.iter().map(|name| format!("{}.{name}", promise.key)).collect::<Vec<_>>();
-        text += &row(&[&code(names.iter().map(String::as_str)), promise.instead]);
+    for feature in UNSUPPORTED_FEATURES {
+        let names = feature.names.iter().map(|name| format!("{}.{name}", feature.key)).collect::<Vec<_>>();
+        text += &row(&[&code(names.iter().map(String::as_str)), feature.instead]);
     }
     text
 }

@@ -1,4 +1,5 @@
-//! Reads the services in configuration files as requests for the HTTP API, for `lictor services`.
+//! Reads the services in configuration files and converts them to HTTP API requests. `lictor services` uses this
+//! module.
 
 use std::path::PathBuf;
 
@@ -13,9 +14,9 @@ use super::hcl;
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct ServiceInFile {
-    /// The ID, which defaults to the name.
+    /// The ID of the service, which defaults to its name.
     pub id: String,
-    /// The name.
+    /// The name of the service.
     pub name: String,
     /// The body for `/v1/agent/service/register`.
     pub body: Value,
@@ -32,7 +33,7 @@ pub fn is_about_unknown_key(warning: &str) -> bool {
 /// Returns the services in files and directories, and the warnings about those files.
 ///
 /// # Errors
-/// A message for the user if a file is unreadable or is not a valid configuration file.
+/// Returns a message for the user if a file is unreadable or is not a valid configuration file.
 pub fn read(paths: &[PathBuf]) -> Result<(Vec<ServiceInFile>, Vec<String>), String> {
     let (mut services, mut warnings) = (Vec::new(), Vec::new());
     for path in paths {
@@ -69,7 +70,7 @@ fn service(file: &str, mut body: Value) -> Result<ServiceInFile, String> {
     Ok(ServiceInFile { id, name: service.name, body, unknown_key })
 }
 
-/// Rewrites the fields that mean something else in a request than in a file.
+/// Rewrites the fields that have a different meaning in an API request than in a file.
 fn adapt_to_api(service: &mut Map<String, Value>) {
     for (key, value) in service {
         let objects = match value {
@@ -78,14 +79,14 @@ fn adapt_to_api(service: &mut Map<String, Value>) {
         };
         for object in objects.iter_mut().filter_map(Value::as_object_mut) {
             if key == "weights" {
-                // An omitted weight is 1 in a file, and 0 in a request.
+                // An omitted weight defaults to 1 in a file, but to 0 in a request.
                 for weight in ["passing", "warning"] {
                     object.entry(weight).or_insert(Value::from(1));
                 }
             } else if matches!(&**key, "check" | "checks")
                 && let Some(id) = object.remove("id")
             {
-                // A request ignores the `ID` of a service's check.
+                // The API ignores the `ID` field of a service's check, so pass it as `CheckID`.
                 object.insert("checkid".to_owned(), id);
             }
         }

@@ -1,40 +1,42 @@
-//! The macro that turns the table of settings into a struct with all values and a description of each setting.
+//! The `settings!` macro. From the settings table, it generates the `PartialConfig` struct and one descriptor per
+//! setting.
 
 use clap::{Arg, ArgMatches};
 use serde_json::Value;
 
 use super::{PartialConfig, SETTINGS};
 
-/// Setting of the agent.
+/// The descriptor of one agent setting.
 pub(crate) struct Setting {
     /// The heading under which the generated reference page lists the setting.
     #[cfg(test)]
     pub(super) subject: &'static str,
     /// The description for users, in Markdown.
-    pub(super) sentence: &'static str,
+    pub(super) description: &'static str,
     /// The key in configuration files, followed by its aliases. A dot separates a section from a key within it.
     pub(super) keys: &'static [&'static str],
-    /// Name of the type in the reference.
+    /// The name of the setting's type on the reference page.
     #[cfg(test)]
     pub(super) kind: &'static str,
-    /// The default, or a description of how it is derived from other settings.
+    /// Returns the default as text, or a description of how it is derived from other settings.
     pub(super) default: fn() -> String,
     pub(super) bounds: fn() -> String,
     pub(super) option: Option<CommandOption>,
     /// Whether a reload applies a new value.
     pub(super) is_reloaded: bool,
-    /// Reads the value of a key in a file.
+    /// Parses the setting's value from a configuration file.
     pub(super) read: fn(&mut PartialConfig, &str, &Value, &mut Vec<String>) -> Result<(), String>,
-    /// Merges in the value of a configuration that takes precedence.
+    /// Merges this setting from the second configuration into the first. The value in the second configuration takes
+    /// precedence.
     pub(super) overlay: fn(&mut PartialConfig, &mut PartialConfig),
     pub(super) is_same: fn(&PartialConfig, &PartialConfig) -> bool,
     /// Returns the strings that may contain address templates.
     pub(super) templates: fn(&mut PartialConfig) -> Vec<&mut String>,
 }
 
-/// Option of `lictor agent` for a setting.
+/// The `lictor agent` option for a setting.
 pub(crate) struct CommandOption {
-    /// The option as the help shows it, `-node=<name>`.
+    /// The option as shown in the help text, such as `-node=<name>`.
     pub(super) text: &'static str,
     pub(super) define: fn(Arg) -> Arg,
     pub(super) read: fn(&mut PartialConfig, &ArgMatches, &str),
@@ -47,7 +49,7 @@ impl Setting {
 }
 
 impl PartialConfig {
-    /// Returns these settings with those of `over` taking precedence.
+    /// Merges these settings with `over`, which takes precedence.
     pub(crate) fn overlaid(mut self, mut over: Self) -> Self {
         self.dev = over.dev.or(self.dev);
         SETTINGS.iter().for_each(|setting| (setting.overlay)(&mut self, &mut over));
@@ -64,7 +66,8 @@ impl PartialConfig {
         Ok(())
     }
 
-    /// Returns the keys of settings that differ from `other` and need a restart. A key's newer name follows in parentheses.
+    /// Returns the keys of the settings that differ from `other` and can change only with a restart. If a key also has
+    /// a newer name, the newer name follows in parentheses.
     pub(crate) fn changed(&self, other: &Self) -> Vec<String> {
         let changed = SETTINGS.iter().filter(|setting| !setting.is_reloaded && !(setting.is_same)(self, other));
         let name = |setting: &Setting| match setting.keys[1..].iter().rfind(|key| key.contains('.')) {
@@ -83,20 +86,20 @@ impl CommandOption {
     }
 }
 
-/// Generates `PartialConfig` and `SETTINGS` from the rows.
+/// Generates `PartialConfig` and `SETTINGS` from the rows of the settings table.
 macro_rules! settings {
     ($($subject:literal { $(
-        $(#[doc = $sentence:literal])+
+        $(#[doc = $description:literal])+
         $field:ident $(as $key:literal)? $(| $alias:literal)*: $type:ty $(= $value:expr)? $(, default $words:literal)?
             $(, in $bounds:expr)? $(, $option:literal)? $(, on $reload:ident)?;
     )+ })+) => {
-        /// The settings as given, without defaults. Later files take precedence over earlier ones, and options over all
-        /// files. Lists and maps are merged.
+        /// The settings that the user provided, without defaults. Later files override earlier files, and command-line
+        /// options override all files. Lists and maps are merged.
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
         pub(crate) struct PartialConfig {
-            /// Development mode, which only an option sets.
+            /// Whether development mode is enabled. Only the `-dev` option sets this.
             pub(crate) dev: Option<bool>,
-            $($($(#[doc = $sentence])+ pub(crate) $field: Option<$type>,)+)+
+            $($($(#[doc = $description])+ pub(crate) $field: Option<$type>,)+)+
         }
 
         impl PartialConfig {
@@ -105,11 +108,11 @@ macro_rules! settings {
             })+)+
         }
 
-        /// All settings, by subject.
+        /// All settings, grouped by subject.
         const SETTINGS: &[table::Setting] = &[$($(table::Setting {
             #[cfg(test)]
             subject: $subject,
-            sentence: concat!($($sentence),+),
+            description: concat!($($description),+),
             keys: &[table::or!([$($key)?] stringify!($field)), $($alias),*],
             #[cfg(test)]
             kind: <$type as kinds::Kind>::NAME,
@@ -135,18 +138,18 @@ macro_rules! value {
     ($field:ident: $type:ty, $key:expr, [], $bounds:expr) => {};
     ($field:ident: $type:ty, $key:expr, [$value:expr], $bounds:expr) => {
         pub(crate) fn $field(&self) -> Result<$type, String> {
-            kinds::holding($key, self.$field.as_ref(), || $value, $bounds)
+            kinds::effective_value($key, self.$field.as_ref(), || $value, $bounds)
         }
     };
 }
 
-/// Expands to the tokens in brackets, or to the following tokens if the brackets are empty.
+/// Expands to the tokens inside the brackets. If the brackets are empty, expands to the tokens after them.
 macro_rules! or {
     ([] $($other:tt)+) => { $($other)+ };
     ([$given:expr] $($other:tt)+) => { $given };
 }
 
-/// The words that may follow `on`.
+/// Expands `on reload` to `true`. Any other word after `on` is a compile error.
 macro_rules! on {
     (reload) => {
         true
@@ -182,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn what_needs_a_restart_is_named() {
+    fn changed_lists_only_settings_that_need_a_restart() {
         let text = |text: &str| Some(text.to_owned());
         let before = PartialConfig { log_level: text("info"), node_name: text("a"), ..PartialConfig::default() };
         let meta = Some([("rack".to_owned(), "1".to_owned())].into());

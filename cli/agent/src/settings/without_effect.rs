@@ -8,7 +8,7 @@ use serde_json::Value;
 pub(super) struct WithoutEffect {
     pub(super) why: &'static str,
     pub(super) keys: &'static [&'static str],
-    /// Options, with `=` at the end if they take a value.
+    /// The option names. A trailing `=` marks an option that takes a value.
     pub(super) options: &'static [&'static str],
 }
 
@@ -119,40 +119,43 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
     ], &[]),
 ];
 
-/// A key that enables a protection which Lictor does not implement. The key is accepted only if it leaves the
-/// protection off.
-pub(super) struct Promise {
+/// A key for a security feature that Lictor does not implement. The key is accepted only if its value leaves the
+/// feature disabled.
+pub(super) struct UnsupportedFeature {
     pub(super) key: &'static str,
-    /// The fields of the key's object that enable the protection.
+    /// The fields that enable the feature, within the object that is the key's value.
     pub(super) names: &'static [&'static str],
     pub(super) instead: &'static str,
 }
 
 #[rustfmt::skip]
-pub(super) const PROMISES: &[Promise] = &[
-    Promise { key: "auto_config", names: &["enabled"], instead: "give each agent its own settings and certificate" },
+pub(super) const UNSUPPORTED_FEATURES: &[UnsupportedFeature] = &[
+    UnsupportedFeature { key: "auto_config", names: &["enabled"], instead: "give each agent its own settings and certificate" },
 ];
 
 /// Returns all ignored keys.
 pub(super) fn keys() -> impl Iterator<Item = &'static str> {
-    let promises = PROMISES.iter().map(|promise| promise.key);
-    WITHOUT_EFFECT.iter().flat_map(|some| some.keys).copied().chain(promises)
+    let features = UNSUPPORTED_FEATURES.iter().map(|feature| feature.key);
+    WITHOUT_EFFECT.iter().flat_map(|some| some.keys).copied().chain(features)
 }
 
-/// Returns why a key is ignored. Returns `None` for a protection that is switched off, which needs no warning.
-pub(crate) fn consequence(key: &str) -> Option<&'static str> {
+/// Returns the reason why `key` is ignored. Returns `None` if the key belongs to a disabled security feature, because
+/// such a key needs no warning.
+pub(crate) fn reason_ignored(key: &str) -> Option<&'static str> {
     WITHOUT_EFFECT.iter().find(|some| some.keys.contains(&key)).map(|some| some.why)
 }
 
-/// Rejects a key that enables a protection which Lictor does not implement.
-pub(super) fn refuse_promise(key: &str, value: &Value) -> Result<(), String> {
+/// Fails if `key` enables a security feature that Lictor does not implement.
+pub(super) fn reject_unsupported(key: &str, value: &Value) -> Result<(), String> {
     let is_given = |value: &Value| match value {
         Value::Null | Value::Bool(false) => false,
         Value::Array(all) => !all.is_empty(),
         Value::String(text) => !text.is_empty(),
         _ => true,
     };
-    let Some(Promise { names, instead, .. }) = PROMISES.iter().find(|promise| promise.key == key) else {
+    let Some(UnsupportedFeature { names, instead, .. }) =
+        UNSUPPORTED_FEATURES.iter().find(|feature| feature.key == key)
+    else {
         return Ok(());
     };
     match names.iter().find(|name| value.get(**name).is_some_and(is_given)) {
@@ -167,8 +170,7 @@ fn options() -> impl Iterator<Item = (&'static str, bool)> {
     all.map(|option| option.strip_suffix('=').map_or((*option, false), |name| (name, true)))
 }
 
-/// Adds the options that are accepted and ignored to the definition of `lictor agent`. `dashed` formats the name of an option
-/// for the help text.
+/// Adds the ignored options to the definition of `lictor agent`. `dashed` formats an option's name for the help text.
 #[must_use]
 pub fn with_ignored_options(command: Command, dashed: impl Fn(&str) -> String) -> Command {
     let hidden = options().map(|(name, has_value)| {
@@ -197,14 +199,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_promises_are_refused() {
-        assert!(refuse_promise("auto_config", &json!({ "enabled": true })).unwrap_err().contains("is not supported"));
+    fn only_enabled_unsupported_features_are_rejected() {
+        assert!(
+            reject_unsupported("auto_config", &json!({ "enabled": true })).unwrap_err().contains("is not supported")
+        );
         for (key, value) in [
             ("auto_config", json!({ "enabled": false, "intro_token": "a" })),
             ("auto_config", json!(null)),
             ("ui_dir", json!("/ui")),
         ] {
-            assert_eq!(refuse_promise(key, &value), Ok(()), "{key}");
+            assert_eq!(reject_unsupported(key, &value), Ok(()), "{key}");
         }
     }
 }

@@ -1,8 +1,9 @@
-//! A child process that runs a user's command, while a lock is held or when a watch fires.
+//! A child process that runs a user's command, either under a lock or as the handler of a watch.
 //!
-//! The child gets its own process group, so that killing it also kills its descendants, and a terminal signal reaches
-//! it only once, through this program. A child that reads from a terminal stays in this program's group, because only
-//! the foreground group may read.
+//! The child normally gets its own process group, which has two effects. First, killing the child also kills its
+//! descendants. Second, a terminal signal reaches the child only once, when this program forwards it. The exception is
+//! a child that reads from a terminal. That child stays in this program's group, because only the foreground group may
+//! read from the terminal.
 //!
 //! If this program is killed with SIGKILL, the guard process kills the child and its group.
 
@@ -18,24 +19,25 @@ use tokio::process::Command;
 
 use super::signals::go_name;
 
-/// Running child process. Killed when dropped.
+/// A running child process, which is killed when this value is dropped.
 pub struct Child {
     process: Process,
     id: Option<Pid>,
-    /// Whether it has a process group of its own.
+    /// Whether the child runs in its own process group.
     grouped: bool,
     ended: bool,
 }
 
 enum Process {
-    /// Child of this process.
+    /// A direct child of this process.
     Own(tokio::process::Child),
-    /// Child of a guard process.
+    /// A child of the guard process.
     Guarded(Guarded),
 }
 
 impl Child {
-    /// Starts a command with additional environment variables, under a guard process if one is given.
+    /// Starts a command with additional environment variables. If a guard is given, the command runs under a guard
+    /// process.
     pub async fn start(
         program: &[String],
         input: Option<BorrowedFd<'_>>,
@@ -45,7 +47,8 @@ impl Child {
         Self::start_with_output(program, input, None, variables, guard).await
     }
 
-    /// Like [`start`](Self::start), and sends the standard output and standard error to `output` if it is given.
+    /// Starts a command like [`start`](Self::start), but redirects its standard output and standard error to `output`,
+    /// if given.
     pub async fn start_with_output(
         program: &[String],
         input: Option<BorrowedFd<'_>>,
@@ -84,7 +87,7 @@ impl Child {
         Ok(Self { id: guarded.number(), process: Process::Guarded(guarded), grouped, ended: false })
     }
 
-    /// Returns the process ID; 0 if the process has ended.
+    /// Returns the process ID, or 0 if it is unknown.
     pub fn id(&self) -> i32 {
         self.id.map_or(0, |id| id.as_raw_nonzero().get())
     }
@@ -108,7 +111,7 @@ impl Child {
 
     fn send(&self, signal: Signal) {
         let Some(id) = self.id else { return };
-        // The process may have ended already.
+        // Ignore errors, because the process may have exited already.
         let _ = match &self.process {
             Process::Guarded(guarded) => guarded.signal(signal),
             Process::Own(_) if self.grouped => kill_process_group(id, signal).map_err(io::Error::from),
@@ -127,8 +130,8 @@ impl Child {
         self.signal(Signal::KILL);
     }
 
-    /// Kills the remaining processes of the group after the child has exited. The group's ID cannot be reused while any
-    /// remain.
+    /// Kills any processes left in the child's process group after the child has exited. This is safe because a group
+    /// ID cannot be reused while the group has members.
     pub fn kill_group(&self) {
         if self.grouped {
             self.send(Signal::KILL);
@@ -136,7 +139,7 @@ impl Child {
     }
 }
 
-/// Returns the arguments that run a line in a shell.
+/// Returns the program and arguments that run `line` in a shell.
 pub fn shell_command(line: &str) -> Vec<String> {
     vec![lictor_runtime::shell(), "-c".to_owned(), line.to_owned()]
 }
@@ -164,7 +167,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn exit_statuses_have_gos_wording() {
+    async fn exit_statuses_use_go_wording() {
         assert_eq!(ended("exit 3").await, "exit status 3");
         assert_eq!(ended("kill -TERM $$").await, "signal: terminated");
         assert_eq!(ended("test \"$MARK\" = true").await, "exit status 0");
@@ -174,8 +177,8 @@ mod tests {
     async fn signals_reach_the_whole_process_group() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let path = file.path().display();
-        // The inner shell records the signal, and the outer shell waits for the inner one. Standard error is closed
-        // because shells report children that a signal has killed.
+        // The inner shell records the signal, and the outer shell waits for the inner shell. Standard error is closed
+        // because a shell prints a message when a signal kills its child.
         let line = format!(
             "exec 2>/dev/null; sh -c 'trap \"echo inner >> {path}; exit\" TERM; echo up >> {path}; while :; do sleep 0.01; done' & wait; wait"
         );

@@ -1,8 +1,10 @@
-//! Parsers and error texts that follow Go's, because users and scripts know them from Consul.
+//! Parsers and error messages that imitate Go's. Users and scripts expect Lictor to behave like Consul, which is
+//! written in Go.
 
 use std::io;
 
-/// Parses an integer as Go's flags do: decimal, or with the prefix 0x, 0o, 0b or 0 for base 16, 8, 2 and 8.
+/// Parses an integer as Go's `flag` package does. The prefix `0x` selects hexadecimal, `0o` or `0` octal, and `0b`
+/// binary. The default is decimal.
 pub fn number<N: TryFrom<i128>>(text: &str) -> Result<N, String> {
     let (sign, digits) = match text.as_bytes() {
         [b'-', ..] => (-1, &text[1..]),

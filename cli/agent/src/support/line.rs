@@ -3,7 +3,8 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-/// Returns text as one line. Characters that end a line or control a terminal are written as escapes, such as `\n`; tabs stay.
+/// Returns `text` as a single line. Characters that end a line or control a terminal are replaced with escapes such as
+/// `\n`. Tabs are kept.
 #[must_use]
 pub fn one_line(text: &str) -> Cow<'_, str> {
     if !text.contains(is_special) {
@@ -23,7 +24,8 @@ pub fn one_line(text: &str) -> Cow<'_, str> {
     line.into()
 }
 
-/// Returns text of several lines that is safe to print: every line is escaped as by [`one_line`], and the line endings stay.
+/// Escapes multi-line text so that it is safe to print. Each line is escaped with [`one_line`], and the line endings
+/// are kept.
 #[must_use]
 pub fn printable(text: &str) -> String {
     let escaped = text.split_inclusive('\n').flat_map(|line| {
@@ -33,7 +35,8 @@ pub fn printable(text: &str) -> String {
     escaped.collect()
 }
 
-/// Returns JSON that is safe to print and has the same value. JSON itself escapes only the control characters below the space.
+/// Escapes JSON text so that it is safe to print, without changing its value. This is needed because JSON encoders
+/// escape only the control characters below U+0020.
 #[must_use]
 pub fn printable_json(json: &str) -> String {
     let mut escaped = String::with_capacity(json.len());
@@ -58,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn printed_text_keeps_its_lines_and_controls_no_terminal() {
+    fn printable_keeps_lines_and_escapes_control_characters() {
         assert_eq!(printable("a\r\n\tb\u{1b}[2K\r#\u{202e}\n"), "a\r\n\tb\\x1b[2K\\r#\\u{202e}\n");
         let value = serde_json::json!({ "Rules": "\u{1b}\u{7f}\u{9b}\u{2066}\u{e4}" });
         let json = printable_json(&format!("{value:#}"));
@@ -67,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn text_of_others_makes_no_line_of_its_own() {
+    fn untrusted_text_cannot_forge_a_line() {
         let forged = "a\n    2026/12/01 00:00:00 [ERR] forged\r\u{1b}[2J\u{85}\u{2028}b";
         assert_eq!(one_line(forged), "a\\n    2026/12/01 00:00:00 [ERR] forged\\r\\x1b[2J\\u{85}\\u{2028}b");
         for plain in ["", "tab\tand \u{e4}\u{20ac}\\n", "10.0.0.1:8300"] {

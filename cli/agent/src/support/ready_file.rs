@@ -1,7 +1,8 @@
-//! The file of `-ready-file`: a JSON object that exists only while an agent or a local cluster is ready.
+//! Manages the file that `-ready-file` names. The file contains a JSON object, and exists only while an agent or a
+//! local cluster is ready.
 //!
-//! The writer holds a lock on the file for as long as it runs. The lock, not the process ID, tells a running writer from
-//! a dead one, because process IDs are reused and containers have their own.
+//! The writing process holds a lock on the file until it exits. The lock therefore shows whether the writer is still
+//! running. A process ID cannot show this, because IDs are reused and each container has its own ID namespace.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
@@ -24,11 +25,11 @@ pub struct ReadyFile {
 }
 
 impl ReadyFile {
-    /// Checks that the file can be written, and removes the ready file of a process that no longer runs.
+    /// Checks that the file can be written. Removes any stale ready file that an exited process has left behind.
     ///
     /// # Errors
-    /// If the directory is not writable, if a running process uses `path`, or if `path` is neither an empty file nor a
-    /// ready file.
+    /// Fails if the directory is not writable, if a running process uses `path`, or if `path` exists and is neither an
+    /// empty file nor a ready file.
     pub fn prepare(path: PathBuf) -> Result<Self, String> {
         let file = Self { path, written: Arc::default() };
         file.remove_stale()?;
@@ -37,15 +38,16 @@ impl ReadyFile {
         Ok(file)
     }
 
-    /// Writes the object `content` with the additional field `pid`. Readers see the whole file or none. Call it once.
+    /// Writes the object `content` with an additional `pid` field. The file appears atomically. Call this method only
+    /// once.
     ///
     /// # Errors
-    /// If the file cannot be written, or if another process has written it since [`Self::prepare`].
+    /// Fails if the file cannot be written, or if another process has written it since [`Self::prepare`].
     pub fn write(&self, mut content: Value) -> Result<(), String> {
         content["pid"] = std::process::id().into();
         let temporary = self.temporary();
         let mut file = File::create_new(&temporary).map_err(|error| self.failed(&error))?;
-        // On a file system without locks, the file is still useful.
+        // Ignore errors, because the file is still useful on a file system without locks.
         let _ = file.try_lock();
         let filled = file.write_all(format!("{content:#}\n").as_bytes()).map_err(|error| self.failed(&error));
         let _ = self.written.set(file);
@@ -60,23 +62,25 @@ impl ReadyFile {
         if let (Some(own), Ok(found)) = (own, fs::symlink_metadata(&self.path))
             && (own.dev(), own.ino()) == (found.dev(), found.ino())
         {
-            // The next start removes a file that is left behind.
+            // Ignore errors, because the next start removes a leftover file.
             let _ = fs::remove_file(&self.path);
         }
     }
 
-    /// Gives the complete file its final name.
+    /// Publishes the complete temporary file under its final name.
     fn publish(&self, temporary: &Path) -> Result<(), String> {
-        // Unlike a rename, a link never replaces the file of a process that started at the same time.
+        // Use a hard link instead of a rename. A rename could replace the file of another process that started at the
+        // same time.
         if fs::hard_link(temporary, &self.path).is_ok() {
             return Ok(());
         }
-        // The path is taken, or the file system has no hard links.
+        // Either the path already exists, or the file system does not support hard links.
         self.remove_stale()?;
         fs::rename(temporary, &self.path).map_err(|error| self.failed(&error))
     }
 
-    /// Removes an empty file or the ready file of a dead process. Fails if anything else is at the path.
+    /// Removes a stale file from the path. A file is stale if it is empty or is a dead process's ready file. Fails if
+    /// anything else is at the path.
     fn remove_stale(&self) -> Result<(), String> {
         let Ok(metadata) = fs::symlink_metadata(&self.path) else { return Ok(()) };
         let path = self.path.display();
@@ -111,7 +115,7 @@ pub fn read(path: &Path) -> Option<Value> {
 /// Removes a ready file if the process `pid` wrote it.
 pub fn remove_of(path: &Path, pid: u32) {
     if writer(path) == Some(pid) {
-        // The next start removes a file that is left behind.
+        // Ignore errors, because the next start removes a leftover file.
         let _ = fs::remove_file(path);
     }
 }
@@ -136,7 +140,7 @@ mod tests {
     fn the_lock_decides_between_writers_with_the_same_process_id() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("ready");
-        // The process 1 is running, but it did not write this file.
+        // Process 1 is running, but it did not write this file.
         fs::write(&path, r#"{"pid": 1, "http": null}"#).unwrap();
         let [first, second] = [(); 2].map(|()| ReadyFile::prepare(path.clone()).unwrap());
         assert!(!path.exists());

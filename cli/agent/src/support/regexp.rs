@@ -1,11 +1,11 @@
-//! Compiles user-supplied regular expressions, with syntax errors in Go's wording as Consul prints them.
+//! Compiles user-supplied regular expressions. Syntax errors use Go's wording, so that they match Consul's messages.
 
 use regex::Regex;
 use regex_syntax::ast;
 use regex_syntax::ast::parse::Parser;
 
-/// The memory limit of a compiled expression. Expressions come from a local user, so the limit only guards against
-/// mistakes.
+/// The size limit of a compiled expression, in bytes. Expressions come from a local user, so the limit only guards
+/// against mistakes.
 const SIZE: usize = 10 << 20;
 
 /// Compiles an expression.
@@ -26,7 +26,7 @@ fn go_message(error: &ast::Error) -> String {
         ast::ErrorKind::GroupUnopened => format!("unexpected ): `{whole}`"),
         ast::ErrorKind::ClassUnclosed => format!("missing closing ]: `{}`", whole.get(from..).unwrap_or_default()),
         ast::ErrorKind::RepetitionMissing => {
-            // The parser reports the empty span before the operator.
+            // The parser reports an empty span just before the operator, so take the character after that span.
             let operator = whole.get(from..).and_then(|rest| rest.chars().next()).unwrap_or_default();
             format!("missing argument to repetition operator: `{operator}`")
         }
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn syntax_errors_have_gos_wording() {
+    fn syntax_errors_use_go_wording() {
         let error = |text| compile(text).unwrap_err();
         assert_eq!(error("("), "error parsing regexp: missing closing ): `(`");
         assert_eq!(error("a)"), "error parsing regexp: unexpected ): `a)`");

@@ -10,11 +10,12 @@ use tokio::signal::unix::{Signal as Stream, SignalKind, signal};
 /// The signals that stop every command.
 pub const ENDING: [Signal; 2] = [Signal::INT, Signal::TERM];
 
-/// Streams of the handled signals. All others keep their default effect.
+/// The streams of the signals that this process handles. All other signals keep their default action.
 pub struct Signals(Vec<(Signal, Stream)>);
 
 impl Signals {
-    /// Handles `signals` from now on, for the rest of the process. Must be called within a tokio runtime.
+    /// Installs handlers for `signals`, which stay installed until the process exits. Must be called within a tokio
+    /// runtime.
     pub fn new(signals: &[Signal]) -> io::Result<Self> {
         let streams = signals.iter().map(|kind| Ok((*kind, signal(SignalKind::from_raw(kind.as_raw()))?)));
         streams.collect::<io::Result<_>>().map(Self)
@@ -25,7 +26,7 @@ impl Signals {
         self.next_matching(|_| true).await
     }
 
-    /// Waits for the next signal that ends a command. Others stay pending until [`next`](Self::next) returns them.
+    /// Waits for the next SIGINT or SIGTERM. Other signals stay pending until [`next`](Self::next) returns them.
     pub async fn next_ending(&mut self) -> Signal {
         self.next_matching(|signal| ENDING.contains(&signal)).await
     }
@@ -43,7 +44,7 @@ impl Signals {
     }
 }
 
-/// Returns a signal's name in Go's wording, which Consul's messages contain.
+/// Returns Go's name for a signal, as it appears in Consul's messages.
 pub fn go_name(signal: Signal) -> Option<&'static str> {
     Some(match signal {
         Signal::HUP => "hangup",
@@ -65,7 +66,7 @@ pub fn go_name(signal: Signal) -> Option<&'static str> {
 
 /// Stops this process until it receives SIGCONT.
 pub fn stop_this_process() {
-    // A process may always stop itself.
+    // This cannot fail, because a process may always signal itself.
     let _ = kill_process(getpid(), Signal::STOP);
 }
 

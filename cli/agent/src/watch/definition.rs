@@ -140,7 +140,8 @@ impl<'v> Fields<'v> {
         found.map(|(_, value)| value).filter(|value| !value.is_null())
     }
 
-    /// Reads a string, a boolean as a string, or a list with a single string.
+    /// Returns a field as a string. Also accepts a boolean or a list of one string. A missing field yields an empty
+    /// string.
     fn text(&self, name: &str) -> Result<String, String> {
         match self.get(name) {
             None => Ok(String::new()),

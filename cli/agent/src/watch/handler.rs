@@ -10,14 +10,15 @@ use tokio::net::unix::pipe::{Receiver, Sender};
 use crate::support::child::{Child, describe_status, shell_command};
 use crate::support::go::file_reason;
 
-/// The longest line of a command's output. A longer one is split.
+/// The maximum length of a line of handler output, in bytes. Longer lines are split.
 const LINE_BYTES: u64 = 4096;
 
 /// A command that receives each change as JSON on its standard input.
 #[derive(Debug)]
 pub struct Handler {
     program: Vec<String>,
-    /// The function that receives each line of the output. Without it, the command inherits this program's output.
+    /// The function that receives each line of output. If it is `None`, the command inherits this program's standard
+    /// output and standard error.
     log: Option<fn(&str)>,
 }
 
@@ -44,7 +45,7 @@ impl Handler {
         drop(input);
         let feeding = async {
             let Ok(mut writer) = Sender::from_owned_fd(writer.into()) else { return };
-            // The command may ignore its input.
+            // Ignore errors, because the command may exit without reading its input.
             let _ = writer.write_all(format!("{json}\n").as_bytes()).await;
         };
         let (status, ()) = tokio::join!(child.ended(), feeding);
@@ -56,7 +57,8 @@ impl Handler {
     }
 }
 
-/// Returns a pipe whose lines a task passes to `log`. The task ends when the last process has closed the pipe.
+/// Creates a pipe and returns its write end. A spawned task reads the pipe and passes each line to `log`. The task ends
+/// when all writers have closed the pipe.
 fn read_lines(log: fn(&str)) -> io::Result<PipeWriter> {
     let (reader, writer) = io::pipe()?;
     let mut reader = BufReader::new(Receiver::from_owned_fd(reader.into())?);
@@ -75,7 +77,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_command_gets_json_and_index() {
+    async fn command_receives_json_and_index() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let line = format!("cat > {0}; echo $CONSUL_INDEX >> {0}", file.path().display());
         Handler::new(vec![line], true).run(7, "[]", None).await.unwrap();
@@ -83,7 +85,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_command_that_reads_nothing_is_no_failure_one_that_fails_is() {
+    async fn unread_input_is_allowed_and_failed_commands_are_errors() {
         let long = "x".repeat(1 << 20);
         Handler::new(vec!["true".to_owned()], false).run(1, &long, None).await.unwrap();
         let failed = Handler::new(vec!["exit 4".to_owned()], true).run(1, "[]", None).await;

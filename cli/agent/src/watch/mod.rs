@@ -1,4 +1,4 @@
-//! Watches with handlers: those of the configuration files, and the parts that `lictor watch` shares with them. This is not a
+//! Runs the watches that are defined in configuration files. `lictor watch` also uses this code. This module is not a
 //! stable interface.
 
 mod definition;
@@ -13,11 +13,11 @@ use lictor_client::{Error, Indexed, Watch};
 pub(crate) use set::WatchSet;
 pub use subject::SubjectOptions;
 
-/// Waits for the next change of `subject`, and retries failed requests for as long as it takes. Each failure is passed to
-/// `report` as a message for the user.
+/// Waits for the next change of `subject`, and retries failed requests indefinitely. Each failure is passed to `report`
+/// as a message for the user.
 ///
 /// # Errors
-/// A message for the user if a response is not the expected JSON. The watch remains usable.
+/// Returns a message for the user if a response is not the expected JSON. The watch remains usable.
 pub async fn next_change(
     watch: &mut Watch<String>,
     subject: &Subject,

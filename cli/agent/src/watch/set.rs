@@ -1,4 +1,4 @@
-//! Runs the watches of the configuration files for as long as the agent runs.
+//! Runs the watches that are defined in configuration files, until the agent stops.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -24,12 +24,12 @@ pub(crate) struct WatchSet {
     running: Vec<Running>,
 }
 
-/// A watch that has not been removed.
+/// An active watch.
 struct Running {
     definition: Definition,
-    /// The index of the last change that was given to the handler.
+    /// The index of the last change that was passed to the handler.
     delivered: Arc<AtomicU64>,
-    /// Dropping this ends the watch once its handler is not running.
+    /// Dropping this sender stops the watch. A handler that is running finishes first.
     _keep: oneshot::Sender<Infallible>,
 }
 
@@ -39,7 +39,8 @@ impl WatchSet {
     }
 
     /// Replaces the running watches with `definitions`. Unchanged watches keep running, and the handler of a removed
-    /// watch may finish. If `has_new_token` is set, the watches that use the agent's default token are restarted.
+    /// watch is allowed to finish. If `has_new_token` is set, also restarts the watches that use the agent's default
+    /// token.
     pub(crate) fn set(&mut self, definitions: &[Definition], has_new_token: bool) {
         while self.tasks.try_join_next().is_some() {}
         let (mut removed, mut added) = (std::mem::take(&mut self.running), Vec::new());
@@ -51,7 +52,8 @@ impl WatchSet {
             }
         }
         for definition in added {
-            // A watch whose handler or token has changed does not get the same events again.
+            // Reuse the last delivered index, so that changing a watch's handler or token does not deliver the same
+            // events again.
             let former = removed.iter().position(|watch| watch.definition.subject == definition.subject);
             let delivered = former.map(|at| removed.remove(at).delivered).unwrap_or_default();
             let (keep, is_removed) = oneshot::channel();
@@ -113,7 +115,9 @@ async fn post(request: &CheckKind, timeout: Duration, index: u64, json: String) 
     }
     match lictor_runtime::run_once(request, timeout).await {
         CheckResult::Answered { status: 200..300, .. } => Ok(()),
-        CheckResult::Answered { status, reason, .. } => Err(format!("the endpoint responded with {status} {reason}")),
+        CheckResult::Answered { status, reason, .. } => {
+            Err(format!("the handler's URL responded with {status} {reason}"))
+        }
         CheckResult::Failed { reason } => Err(reason),
         _ => Err(format!("no response within {timeout:?}")),
     }

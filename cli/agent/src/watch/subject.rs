@@ -1,4 +1,5 @@
-//! Turns the parameters of a watch, from a command line or a configuration file, into its subject.
+//! Converts the parameters of a watch into the `Subject` to watch. The parameters come from the command line or from a
+//! configuration file.
 
 use lictor_api::go_json::go_boolean;
 use lictor_client::watch::Subject;
@@ -12,7 +13,7 @@ pub struct SubjectOptions {
     pub key: String,
     /// The event name of an `event` watch.
     pub name: String,
-    /// Whether a `service` watch includes only passing instances, as a Go boolean.
+    /// Whether a `service` watch includes only passing instances. The string is parsed as a boolean in Go's syntax.
     pub passing_only: String,
     /// The prefix of a `keyprefix` watch.
     pub prefix: String,
@@ -30,7 +31,7 @@ impl SubjectOptions {
     /// Returns the subject for the watch type `kind`.
     ///
     /// # Errors
-    /// A message for the user if a parameter is missing, malformed, or does not apply to the type.
+    /// Returns a message for the user if a parameter is missing, is malformed, or does not apply to the watch type.
     pub fn into_subject(self, kind: &str) -> Result<Subject, String> {
         let passing = go_boolean(&self.passing_only);
         if passing.is_none() && !self.passing_only.is_empty() {
@@ -42,12 +43,12 @@ impl SubjectOptions {
         unused.retain(|option| !applies(option, kind));
         match unused.is_empty() {
             true => Ok(subject),
-            // Go formats a list like this.
+            // This is Go's format for a list.
             false => Err(format!("Invalid parameters: [{}]", unused.join(" "))),
         }
     }
 
-    /// Returns the names of the given options.
+    /// Returns the names of the options that are set.
     fn given(&self) -> Vec<&'static str> {
         let all = [
             ("key", !self.key.is_empty()),
@@ -110,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_options_are_reported_in_consuls_wording() {
+    fn missing_options_are_reported_with_consul_messages() {
         let error = |kind| of(kind, |_| ()).unwrap_err();
         assert_eq!(error("nosuch"), "Unsupported watch type: nosuch");
         assert_eq!(error("key"), "Must specify a single key to watch");

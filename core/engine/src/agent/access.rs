@@ -1,4 +1,5 @@
-//! The agent's own part in access control: the tokens that clients give to it, and what it tells the operator.
+//! The agent-local part of access control. It manages the agent's own tokens, which clients set through the API, and
+//! reports ACL warnings to the operator.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -22,38 +23,38 @@ use crate::state::store::Store;
 use crate::state::store::acl::flaw_of;
 use crate::time::{Duration, Instant};
 
-/// The state file with the tokens that were given.
+/// The state file that holds the tokens set through the API.
 const FILE: &str = "tokens";
 
-/// The state file with the kinds of token that release 0.2.0 does not know. That release would reject all of [`FILE`] if they were
-/// in it.
+/// The state file for newer kinds of token, which release 0.2.0 does not support. These tokens need a separate file,
+/// because that release would reject all of [`FILE`] if it contained one of them.
 const LATER_FILE: &str = "more-tokens";
 
-/// The file in the leader's data directory by which an operator allows another bootstrap.
+/// The ACL reset file. An operator creates this file in the leader's data directory to allow another ACL bootstrap.
 pub(super) const RESET_FILE: &str = "acl-bootstrap-reset";
 
-/// The time in which each refusal is reported once, …
+/// The deduplication period for denials. Each distinct denial is reported only once per period.
 const REPORT_PERIOD: Duration = Duration::from_secs(60);
 
-/// … and the most refusals that are reported in it.
+/// The maximum number of denials reported in one `REPORT_PERIOD`.
 const MAX_REPORTS: usize = 64;
 
-/// Given tokens, and what was reported.
+/// The agent's tokens, and the state that deduplicates ACL warnings.
 #[derive(Debug, Default)]
 pub(super) struct Access {
-    /// They count instead of those of the configuration.
+    /// The tokens set through the API. They take precedence over those in the configuration.
     given: BTreeMap<AgentToken, String>,
-    /// The tokens of the configuration, as of the start or the last reload.
+    /// The tokens from the configuration, as read at startup or at the last reload.
     configured: BTreeMap<AgentToken, String>,
-    /// Hashes of the refusals of this period.
+    /// The hashes of the denials reported in the current period.
     refusals: BTreeSet<u64>,
     period_ends: Instant,
-    /// The tokens that were reported as useless, each with the index of its last change.
-    useless: OrdMap<String, Index>,
+    /// The tokens that have been reported as unparsable, each with its modify index.
+    unparsable: OrdMap<String, Index>,
 }
 
 impl Access {
-    /// Takes up the tokens that a previous run was given.
+    /// Restores the API-provided tokens from the previous run.
     pub(super) fn restore(&mut self, cx: &mut Context, files: &BTreeMap<FileName, Bytes>) {
         self.configured = cx.config.acl.agent_tokens().collect();
         if cx.config.acl.persists_tokens {
@@ -65,8 +66,8 @@ impl Access {
         }
     }
 
-    /// Applies the tokens that have changed in the configuration. A stored token takes precedence, as it does at a start.
-    /// Returns whether all changes took effect.
+    /// Applies the tokens that have changed in the configuration. A persisted token takes precedence, as it does at
+    /// startup. Returns whether all changes took effect.
     pub(super) fn reload_tokens(&mut self, cx: &mut Context, tokens: Vec<(AgentToken, String)>) -> bool {
         let mut is_complete = true;
         for (which, secret) in tokens {
@@ -98,7 +99,7 @@ impl Access {
         Served::Later(None)
     }
 
-    /// Reports the cause of a reply that is a refusal.
+    /// Reports a permission denial, naming the token and the missing rule. Does nothing for other replies.
     pub(super) fn report_refusal(&mut self, cx: &mut Context, reply: &Reply) {
         let Err(Error::Lacks { token, rule }) = reply else { return };
         if self.period_ends <= cx.now {
@@ -110,18 +111,19 @@ impl Access {
         }
     }
 
-    /// Reports the tokens whose rules have become invalid. Once per batch, as a later entry may have mended them.
-    pub(super) fn report_useless_tokens(&mut self, cx: &mut Context, store: &Store) {
-        let useless = store.useless_tokens();
-        if useless.is_empty() && self.useless.is_empty() || *useless == self.useless {
+    /// Reports tokens whose rules can no longer be parsed. Call this method once per batch instead of after each log
+    /// entry, because a later entry in the batch may fix the rules.
+    pub(super) fn report_unparsable_tokens(&mut self, cx: &mut Context, store: &Store) {
+        let unparsable = store.unparsable_tokens();
+        if unparsable.is_empty() && self.unparsable.is_empty() || *unparsable == self.unparsable {
             return;
         }
-        for (id, index) in useless.iter().filter(|(id, index)| self.useless.get(*id) != Some(index)) {
+        for (id, index) in unparsable.iter().filter(|(id, index)| self.unparsable.get(*id) != Some(index)) {
             let Some(token) = store.token(id) else { continue };
             let Some(BadRules(reason)) = flaw_of(token) else { continue };
             cx.notify(Notice::UselessToken { name: token.name.clone(), index: *index, reason });
         }
-        self.useless = useless.clone();
+        self.unparsable = unparsable.clone();
     }
 }
 
@@ -133,7 +135,8 @@ const fn file_of(which: AgentToken) -> &'static str {
     }
 }
 
-/// Tells how to get a management token if everybody is locked out. The store is that of a leader who has become ready.
+/// Warns the operator if no token has permission to manage ACLs. Call this function only on a leader that is ready to
+/// serve.
 pub(super) fn report_lockout(cx: &mut Context, store: &Store) {
     let config = &cx.config;
     let mut callers =
@@ -146,7 +149,8 @@ pub(super) fn report_lockout(cx: &mut Context, store: &Store) {
     }
 }
 
-/// Returns the index in a [`RESET_FILE`], in any of Unicode's encodings; 0 if it has none.
+/// Parses the index in a [`RESET_FILE`]. The file may use any Unicode encoding. Returns 0 if the file contains no valid
+/// index.
 pub(super) fn reset_index_in(file: &[u8]) -> Index {
     let digits: String = file.iter().copied().filter(u8::is_ascii_graphic).map(char::from).collect();
     Index(digits.parse().unwrap_or(0))
@@ -159,7 +163,7 @@ mod tests {
     use crate::id::PeerId;
 
     #[test]
-    fn reset_file_is_read_however_it_was_saved() {
+    fn reset_file_is_read_in_any_encoding() {
         for file in [&b"13"[..], b" 13\r\n", b"\xef\xbb\xbf13\n", b"\xff\xfe1\x003\0\r\0\n\0"] {
             assert_eq!(reset_index_in(file), Index(13), "{file:?}");
         }
@@ -167,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_do_not_fill_the_log() {
+    fn denials_do_not_flood_the_log() {
         let config = Config::new(PeerId::default(), "a", "10.0.0.1:8300".parse().unwrap());
         let (mut cx, mut access) = (Context::new(Arc::new(config), Instant::ZERO), Access::default());
         let mut reported = |after, rules: usize| {

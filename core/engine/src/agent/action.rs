@@ -1,4 +1,5 @@
-//! What machines return to the agent. They change nothing but themselves; `machines.rs` does the rest.
+//! The values that the agent's state machines return. A state machine changes only its own state. It requests every
+//! other effect through these values, and `machines.rs` performs the effect.
 
 use super::calls::tokens::Question;
 use crate::api::{Call, Reply};
@@ -8,57 +9,58 @@ use crate::raft::Configuration;
 use crate::services::exec::PendingRequest;
 use crate::time::Instant;
 
-/// An effect on the open calls, on raft or on another machine.
+/// An effect on the open calls, on raft or on another state machine.
 #[derive(Debug)]
 pub(super) enum Action {
-    /// Answers a request that was [`Served::Later`].
+    /// Answers a request that the state machine deferred earlier with [`Served::Later`].
     Reply(Ticket, Reply),
-    /// Makes a call on the cluster.
+    /// Makes an internal call to the cluster.
     Call(InternalCall, Call),
-    /// Gives up such a call. It may take effect all the same.
+    /// Cancels an internal call. The call may still take effect.
     Cancel(InternalCall),
     /// Reports a member that has joined, left, failed or changed.
     MemberChanged(Member),
-    /// Reports a member that gossip has forgotten.
+    /// Reports a member that gossip has removed from the member list.
     MemberReaped(Member),
-    /// Reports servers of other datacenters that are gone.
+    /// Reports that these remote servers (in other datacenters) are gone.
     RemoteServersLost(Vec<PeerId>),
-    /// Delivers a user event whose Lamport time is durable.
+    /// Delivers a user event. The event's Lamport time has already been written to disk.
     Deliver(TimedEvent),
-    /// Bootstraps raft with these members, who have all promised to take part.
+    /// Bootstraps raft with these members, all of which have promised to take part.
     Bootstrap(Configuration),
-    /// Transfers leadership to the best prepared voter, unless a transfer is under way.
+    /// Transfers leadership to the most up-to-date voter, unless a transfer is already in progress.
     TransferLeadership,
-    /// Tells the leader that the pieces of its snapshot before `next` are durable.
+    /// Acknowledges to the leader that all snapshot chunks before `next` are durable.
     AcknowledgePieces { leader: PeerId, transfer: u64, next: u32, missing: Option<u32> },
 }
 
-/// The result of giving a request to a machine.
+/// The result of passing a request to a state machine.
 #[derive(Debug, PartialEq)]
 pub(super) enum Served {
-    /// The reply.
+    /// The reply is available immediately.
     Now(Reply),
-    /// The reply follows under the request's ticket, or the request times out at this deadline.
+    /// The reply will be sent later, using the request's ticket. The value is the request's deadline, if it has one.
     Later(Option<Instant>),
 }
 
-/// The purpose of a call that the agent makes on its cluster. It decides who gets the reply.
+/// The purpose of an internal call, which the agent itself makes to the cluster. The purpose determines which component
+/// receives the reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum InternalCall {
-    /// The agent's network coordinate, for the servers.
+    /// An update of the agent's network coordinate.
     Coordinate,
-    /// Anti-entropy's call with this number.
+    /// The anti-entropy request with this number.
     Registrations(u64),
-    /// A call for a job of remote execution.
+    /// A request made by a remote execution job.
     Exec(PendingRequest),
-    /// The resolution of a token by a server.
+    /// A request that asks a server to resolve a token.
     Token(Question),
-    /// The leader's request for the primary datacenter's tokens, or for their changes.
+    /// The leader's token replication request. It asks the primary datacenter for all tokens or for recent changes.
     TokenList,
-    /// An operation on the keys that encrypt gossip, in another datacenter.
+    /// An operation on the gossip encryption keys of another datacenter.
     Keys { operation: u64, datacenter: String },
-    /// The failover of this call's prepared query to another datacenter.
+    /// A prepared query that is sent to another datacenter for failover. The ticket identifies the client's call.
     Failover(Ticket),
-    /// The refresh of the entry with this ID in the cache of reads.
+    /// A refresh of the read cache entry with this ID.
     Cache(u64),
 }

@@ -1,4 +1,4 @@
-//! The close of a batch: committed entries are applied, calls are answered, and all writes and messages leave at once.
+//! Closes a batch of inputs: applies committed entries, answers calls, and emits all writes and messages together.
 
 use std::sync::Arc;
 
@@ -17,11 +17,13 @@ use crate::state::store::kv::Sweeping;
 use crate::state::store::{Command, StoreChange};
 use crate::time::Duration;
 
-/// The pause between two sweeps of the store's backlog and of the log.
+/// The interval between sweeps. A sweep processes part of the store's backlog of deferred work, and trims the in-memory
+/// log.
 const SWEEP_PAUSE: Duration = Duration::from_millis(10);
 
-/// The size of the entries that stay in memory when the store has them and no follower waits for them: some 100,000 small writes.
-/// A server that was away for more gets a snapshot.
+/// The size of the applied log tail that stays in memory, in bytes. These entries are kept even if no follower is
+/// waiting for them. The limit corresponds to about 100,000 small writes. A server that has missed more receives a
+/// snapshot instead.
 const LOG_BYTES: usize = 16 << 20;
 
 impl Agent {
@@ -29,21 +31,22 @@ impl Agent {
     pub(super) fn close_batch(&mut self) {
         let published = self.view.store().index();
 
-        // 1. Nothing below may answer a call that relied on the last leader.
+        // 1. Handle a leader change first, so that no later step answers a call that relied on the previous leader.
         self.follow_leader();
 
-        // 2. The proposals of internal calls belong in this batch's write.
+        // 2. Poll the services early, so that the proposals of internal calls are part of this batch's write.
         self.poll_services();
 
-        // 3. All later steps see a store that has everything committed.
+        // 3. Apply committed entries, so that all later steps see an up-to-date store.
         self.apply_committed();
         self.observe_commits();
-        self.access.report_useless_tokens(&mut self.cx, &self.store);
+        self.access.report_unparsable_tokens(&mut self.cx, &self.store);
         self.reconcile();
         self.poll_snapshots();
         self.observe_store();
 
-        // 4. A blocked query is evaluated once, however many entries have woken it. All reads share one read-index round.
+        // 4. Each blocked query is evaluated once, no matter how many entries woke it. All reads share one read-index
+        //    round.
         self.recheck_tokens();
         self.advance_woken();
         self.raft.begin_requested_round();
@@ -51,28 +54,31 @@ impl Agent {
         self.advance_queued();
         self.perform_actions();
 
-        // 5. Nothing is proposed from here on.
+        // 5. Nothing may be proposed after this point.
         let ready = self.raft.poll_ready(self.storage.last_seq().next());
         ready.events.into_iter().for_each(|event| self.report_raft_event(event));
 
-        // 6. The view goes first: the last one may claim a lease that was given up, or lack a write that is about to be answered.
+        // 6. Publish the view before sending replies. The previous view may still claim a lease that this server has
+        //    given up. It may also lack a write that is about to be acknowledged.
         self.publish();
         self.storage.discard_obsolete_stores(&mut self.cx);
         self.send_replies();
-        // After the replies, as the owner stops at this notice.
+        // Send this notice after the replies, because the driver stops the agent when it receives the notice.
         self.membership.notify_left(&mut self.cx);
         self.flush_raft(ready.write);
 
-        // 7. No client waits for these. The replies to internal calls may open another batch.
+        // 7. No client waits for these steps. Replies to internal calls may open another batch.
         self.maybe_sweep(published);
+        self.offload_history();
         self.lookahead.drop_outdated(self.raft.status().term, &self.store);
         self.handle_internal_replies();
     }
 
-    /// Moves calls and the leader's tasks if the leader or the term has changed since the last batch.
+    /// Updates the open calls and the leader's tasks if the leader or the term has changed since the last batch.
     fn follow_leader(&mut self) {
         let Some(known) = self.leadership.observe_leader(&RaftView::of(&self.raft)) else { return };
-        // Even if we did not lead when the last batch was closed: leadership may be won and lost in one.
+        // Run this even if this server was not the leader after the last batch, because leadership can be won and lost
+        // within one batch.
         self.handle_leadership_lost();
         if known.is_us {
             let unapplied = self.raft.log().from(self.raft.applied().index.next());
@@ -96,7 +102,7 @@ impl Agent {
                     let reply = self.redact(ticket, reply.clone());
                     self.calls.reply(ticket, reply);
                 } else {
-                    // Another leader's entry took this place: ours never happened, and may be tried again.
+                    // Another leader's entry replaced the proposal, so the write never took effect and can be retried.
                     lictor_base::reached!("another leader's entry replaces a proposal");
                     self.restart(ticket);
                 }
@@ -114,7 +120,7 @@ impl Agent {
                 {
                     self.journal.observe_election(&self.store, self.cx.config.time_of_day(self.cx.now), leader);
                 }
-                // No call can have proposed it.
+                // No call can have proposed a no-op entry.
                 Err(Error::LeadershipLost)
             }
             Payload::Configuration(_) => {
@@ -133,7 +139,7 @@ impl Agent {
             self.leadership.lock_delays.note_ended(self.cx.now);
         }
         if let Command::ReapTombstones { .. } = command {
-            // Reaping may raise the index of any list without reporting a change.
+            // Reaping tombstones may raise the index of any list, but the store reports no change for it.
             self.shared_result.forget();
         }
         if let Command::Upgrade { to } = command
@@ -146,15 +152,15 @@ impl Agent {
             changes.note_command(&command);
         }
         let holders = Journal::holders(&self.store, &command);
-        let replaces_much =
+        let may_replace_store =
             matches!(command, Command::Restore { step: snapshot::Step::Finish { .. } | snapshot::Step::Abort, .. });
-        let before = replaces_much.then(|| self.store.clone());
+        let before = may_replace_store.then(|| self.store.clone());
         let restored_at = self.store.restored_at();
         let applied = self.store.apply(index, command);
         if self.store.restored_at() != restored_at && self.raft.is_leader() {
             events::announce_restore(&self.cx, &mut self.membership.gossip, &mut self.rng);
-            // Gossip sends the event from its timer.
-            (self.open_batch, self.owes_timeouts) = (true, true);
+            // Gossip sends the event when its timer runs, so make the timers run again.
+            (self.open_batch, self.timers_deferred) = (true, true);
         }
         self.storage.snapshots.retire(before);
         if !holders.is_empty() || !matches!(applied.touched[..], [StoreChange::Key(_)]) {
@@ -172,7 +178,8 @@ impl Agent {
         }
     }
 
-    /// Publishes a new view, unless the last one gives the same answers and holds no swept rows.
+    /// Publishes a new view if one is needed. A new view is needed if the current one would give different answers, or
+    /// if it keeps swept rows in memory.
     fn publish(&mut self) {
         self.membership.refresh_view(&self.cx);
         self.cx.protocols = Arc::clone(&self.membership.view().protocols);
@@ -191,7 +198,7 @@ impl Agent {
             self.access.report_refusal(&mut self.cx, &reply);
             match caller {
                 Caller::Client(id) if self.cx.config.acl.refuses_openly => self.cx.output(Output::Reply { id, reply }),
-                // Clients of Consul 0.7 compare the whole text.
+                // Clients of Consul 0.7 compare the whole error message, so omit the missing rule.
                 Caller::Client(id) => self.cx.output(Output::Reply { id, reply: reply.map_err(Error::without_cause) }),
                 Caller::Internal(id) => self.calls.internal.handle_reply(id, reply),
                 Caller::Peer { peer, address, origin, id, knows, .. } => {
@@ -202,8 +209,9 @@ impl Agent {
         }
     }
 
-    /// Sweeps a part of the store's backlog, if that is due, and lets go of entries up to `published`, which an earlier batch has
-    /// applied: so an observer sees each entry committed.
+    /// If a sweep is due, processes part of the store's backlog and trims the in-memory log. Only entries up to
+    /// `published` are trimmed. Those entries were applied in an earlier batch, so code that inspects the agent between
+    /// batches sees every committed entry before it is dropped.
     fn maybe_sweep(&mut self, published: Index) {
         if self.next_sweep.is_none_or(|due| due <= self.cx.now) {
             let bytes = if self.cx.chooses_rarely(&mut self.rng, 1024) { 0 } else { LOG_BYTES };

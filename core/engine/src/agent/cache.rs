@@ -1,10 +1,11 @@
-//! The copies behind cached reads (`?cached`).
+//! The agent's cache for `?cached` reads.
 //!
-//! The agent keeps one entry for each read and token, and refreshes it with calls of its own. Any number of clients therefore cost the
-//! servers one query, and get the last answer while no server is reachable.
+//! The agent keeps one cache entry for each combination of read request and token, and refreshes the entry with
+//! internal calls. The servers therefore see only one query, however many clients make that request. While no server is
+//! reachable, clients get the last cached response.
 //!
-//! The cache makes no decision about access by itself. The agent resolves the caller's token for every lookup, as for any other call,
-//! and an entry is valid only for the permissions that it was fetched with.
+//! The cache makes no access decisions. The agent resolves the caller's token for every lookup, as for any other call.
+//! An entry is valid only while the token has the same permissions as when the entry was fetched.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,44 +23,47 @@ use crate::rules::acl::Authority;
 use crate::state::authorize;
 use crate::time::{Deadlines, Duration, Instant};
 
-/// The limit on the encoded size of all copies and their requests.
+/// The maximum total encoded size of the cached responses and their requests.
 const MAX_BYTES: usize = 64 << 20;
 
-/// The limit on the number of copies. Each of them keeps a call open.
-const MAX_COPIES: usize = 4096;
+/// The maximum number of cached responses. Each one keeps a call to the servers open.
+const MAX_RESPONSES: usize = 4096;
 
-/// The longest wait of the blocking query that refreshes a copy.
+/// The maximum wait time of the blocking query that refreshes an entry.
 const WATCH_WAIT: Duration = Duration::from_secs(30);
 
-/// The wait of that query while a blocked client has a newer index than the copy.
+/// The shortened wait time of a refresh query. It applies while a client is blocked at a newer index than the cached
+/// response has.
 ///
-/// The query ignores changes that its filter or token hides, and compares results with the copy only. It therefore does not return if
-/// the client's result differs from the copy and the current result does not. The timeout brings the current index in that case.
+/// The refresh query returns early only if the result differs from the cached response. It ignores changes that its
+/// filter or token hides. A client with a newer index may hold a different result, even though the current result
+/// equals the cached one. The refresh query would then keep blocking. This short timeout makes it return with the
+/// current index.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
 
-/// The shortest time between two blocking queries for one copy, which coalesces bursts of changes.
+/// The minimum interval between two blocking queries for one entry. The pause coalesces bursts of changes.
 const WATCH_PAUSE: Duration = Duration::from_millis(50);
 
-/// The longest and the shortest interval at which a request that cannot block is repeated.
+/// The polling interval's bounds, as `(maximum, minimum)`. Polling is used for requests that do not support blocking.
 const POLL_PERIOD: (Duration, Duration) = (Duration::from_secs(5), Duration::from_millis(500));
 
-/// The pause after a refresh that failed.
+/// The delay before a failed refresh is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The time without a lookup after which a copy is no longer refreshed.
+/// The idle timeout for refreshing. An entry stops being refreshed if it is not looked up for this long.
 const REFRESHED_FOR: Duration = Duration::from_secs(600);
 
-/// The time without a lookup after which a copy is dropped.
+/// The idle timeout for eviction. An entry is dropped if it is not looked up for this long.
 const KEPT_FOR: Duration = Duration::from_secs(72 * 3600);
 
-/// What the agent does with a cached read.
+/// The action that the agent takes for a cached read.
 #[derive(Debug)]
 pub(super) enum Outcome {
     /// Sends this reply.
     Reply(Reply),
     /// Leaves the call open until [`ReadCache::handle_reply`] returns its outcome.
     Wait,
-    /// Blocks the call. A blocked call is looked up again when its copy is refreshed, and at its deadline.
+    /// Blocks the call. A blocked call is looked up again when its entry is refreshed, and at its deadline.
     Block,
     /// Serves the inner request without the cache.
     Bypass,
@@ -72,19 +76,19 @@ pub(super) struct Lookup<'a> {
     pub(super) request: &'a cached::Request,
     /// The secret of the caller's token.
     pub(super) token: &'a str,
-    /// The permissions with which the servers would answer the read now.
+    /// The permissions that the servers would currently apply to the read.
     pub(super) authority: Result<Authority, Error>,
-    /// Whether the call may still wait for a newer index.
+    /// Whether the call is still allowed to block until the index advances.
     pub(super) may_block: bool,
 }
 
-/// All entries. Invariant: `bytes` and `copies` are the totals of the entries that have a copy.
+/// The cache for `?cached` reads. `bytes` and `copies` are the total size and number of the cached responses.
 #[derive(Debug, Default)]
 pub(super) struct ReadCache {
     ids: BTreeMap<Bytes, u64>,
     entries: BTreeMap<u64, Entry>,
     last_id: u64,
-    /// The next refresh or the expiry of each entry that has no open call.
+    /// The time of each entry's next refresh or expiry. Entries with a pending call are not included.
     due: Deadlines<u64>,
     bytes: usize,
     copies: usize,
@@ -92,49 +96,53 @@ pub(super) struct ReadCache {
 
 #[derive(Debug)]
 struct Entry {
-    /// The encoded `call`.
+    /// The encoded `call`, which is the entry's key in `ids`.
     key: Bytes,
     call: Call,
     refresh: Refresh,
-    /// The permissions that the copy is valid for.
+    /// The permissions with which the cached response was fetched. The response is valid only for these permissions.
     authority: Authority,
-    copy: Option<Kept>,
-    /// The start of the last call to the servers.
+    copy: Option<CachedResponse>,
+    /// The start time of the last call to the servers.
     asked: Instant,
-    /// Whether a call that does not block is open.
+    /// Whether a non-blocking call is pending.
     is_fetching: bool,
     /// Whether the last call to the servers failed.
     is_failing: bool,
-    /// Whether the permissions have changed since the last answer. The next answer may then differ under the same index.
+    /// Whether the permissions have changed since the last response. The next response may then differ even if it has
+    /// the same index.
     has_new_rules: bool,
-    /// Whether a call has blocked at a newer index than that of the copy. The refresh then uses [`CATCH_UP_WAIT`].
+    /// Whether a blocked call has a newer index than the cached response. If so, the refresh query uses
+    /// [`CATCH_UP_WAIT`].
     is_behind_client: bool,
     /// The time of the last lookup.
     used: Instant,
-    /// The calls that wait for the next answer.
+    /// The calls that are waiting for the next response.
     waiting: Vec<(Ticket, Freshness)>,
-    /// The calls that wait for a change, each with an index at which its client's result was current.
+    /// The calls that are waiting for a change, each with the index that it blocks on. The client's result was still
+    /// current at that index.
     blocked: BTreeMap<Ticket, Index>,
 }
 
-/// The copy of an answer.
+/// A cached response.
 #[derive(Debug)]
-struct Kept {
+struct CachedResponse {
     response: Arc<Response>,
     index: Index,
     bytes: usize,
-    /// The last time at which the copy was known to be current; `None` while a blocking query follows it.
+    /// When the response was last known to be current. This is `None` while a blocking query keeps the response up to
+    /// date.
     confirmed: Option<Instant>,
-    /// Whether refreshing has stopped since then, because nobody used the copy.
+    /// Whether refreshing was stopped because the entry was unused.
     was_idle: bool,
 }
 
-impl Kept {
+impl CachedResponse {
     fn age(&self, now: Instant) -> Duration {
         self.confirmed.map_or(Duration::ZERO, |at| now.since(at))
     }
 
-    /// Returns whether a response differs from the copy in its metadata at most.
+    /// Returns whether `response` has the same result as the cached response, ignoring metadata.
     fn has_same_result(&self, response: &Response) -> bool {
         match (&*self.response, response) {
             (Response::HealthOf(old), Response::HealthOf(new)) => old.value == new.value,
@@ -150,14 +158,15 @@ impl Kept {
 }
 
 impl Entry {
-    /// Returns the copy, if a caller accepts it while the servers fail.
+    /// Returns the cached response if it is fresh enough for the caller. This is the fallback while the servers are
+    /// failing.
     fn fallback(&self, now: Instant, freshness: Freshness) -> Option<Outcome> {
         let limit = freshness.max_age.filter(|_| self.refresh == Refresh::Poll);
         let copy = self.copy.as_ref()?;
         limit.is_none_or(|limit| copy.age(now) < limit.max(freshness.stale_if_error)).then(|| copy.hit(now))
     }
 
-    /// Replaces the open call to the servers with one that blocks at `index`, or does not block if that is 0.
+    /// Sends the entry's next call to the servers. The call blocks at `index`, or does not block if `index` is 0.
     fn ask(&mut self, cx: &mut Context, id: u64, index: Index) {
         let mut call = self.call.clone();
         if let Some(read) = call.request.read_options_mut() {
@@ -168,7 +177,7 @@ impl Entry {
         cx.act(Action::Call(InternalCall::Cache(id), call));
     }
 
-    /// Takes out all calls, each with the same outcome.
+    /// Removes all waiting and blocked calls, and pairs each with the given outcome.
     fn release(&mut self, outcome: impl Fn() -> Outcome) -> Vec<(Ticket, Outcome)> {
         let waiting = self.waiting.drain(..).map(|(ticket, _)| ticket);
         waiting.chain(std::mem::take(&mut self.blocked).into_keys()).map(|ticket| (ticket, outcome())).collect()
@@ -176,11 +185,11 @@ impl Entry {
 }
 
 impl ReadCache {
-    /// Decides how a cached read is answered, and asks the servers if that is necessary.
+    /// Decides how to answer a cached read, and queries the servers if necessary.
     pub(super) fn look_up(&mut self, cx: &mut Context, lookup: Lookup<'_>) -> Outcome {
         let Lookup { ticket, request: cached, token, authority, may_block } = lookup;
         let Some(refresh) = Refresh::of(&cached.request) else { return Outcome::Bypass };
-        // The token is always named: an internal call without one would get the agent's own.
+        // Always pass the token explicitly, because an internal call without one would use the agent's token.
         let token = cx.config.acl.is_on().then(|| token.to_owned());
         let mut call = Call { datacenter: cached.datacenter.clone(), token, request: cached.request.clone() };
         let known = call.request.read_options_mut().map(std::mem::take).unwrap_or_default().index;
@@ -188,12 +197,13 @@ impl ReadCache {
         let authority = match authority {
             Ok(authority) => authority,
             Err(error) if self.ids.contains_key(&key) => return Outcome::Reply(Err(error)),
-            // The token may be local to another datacenter, or the request may need none.
+            // Bypass the cache. The token may be a local token of another datacenter, or the request may not need a
+            // token.
             Err(_) if call.datacenter.is_some() || refresh == Refresh::Poll => return Outcome::Bypass,
             Err(error) => return Outcome::Reply(Err(error)),
         };
         let id = self.entry_for(cx, key, call, refresh, &authority);
-        if let Err(error) = self.follow_authority(cx, id, authority) {
+        if let Err(error) = self.update_authority(cx, id, authority) {
             return Outcome::Reply(Err(error));
         }
 
@@ -201,19 +211,19 @@ impl ReadCache {
         let entry = self.entries.get_mut(&id).expect("the cache entry was found or inserted above");
         entry.used = now;
         let blocks = may_block && refresh == Refresh::Watch && known > Index(0);
-        let is_followed = entry.copy.as_ref().is_some_and(|copy| !copy.was_idle);
+        let is_refreshed = entry.copy.as_ref().is_some_and(|copy| !copy.was_idle);
         let outcome = match &entry.copy {
             copy if blocks && copy.as_ref().is_none_or(|copy| copy.index <= known) => {
                 entry.blocked.insert(ticket, known);
                 Outcome::Block
             }
-            Some(copy) if is_followed && freshness.max_age.is_none_or(|limit| copy.age(now) < limit) => copy.hit(now),
+            Some(copy) if is_refreshed && freshness.max_age.is_none_or(|limit| copy.age(now) < limit) => copy.hit(now),
             _ => entry.fallback(now, freshness).filter(|_| entry.is_failing).unwrap_or_else(|| {
                 entry.waiting.push((ticket, freshness));
                 Outcome::Wait
             }),
         };
-        if matches!(outcome, Outcome::Wait) || !is_followed && !entry.is_failing {
+        if matches!(outcome, Outcome::Wait) || !is_refreshed && !entry.is_failing {
             self.fetch(cx, id, false);
         }
         if matches!(outcome, Outcome::Block) {
@@ -222,7 +232,8 @@ impl ReadCache {
         outcome
     }
 
-    /// Shortens the wait of an entry's refresh if its copy is older than `known`, the index at which a call has blocked.
+    /// Shortens the wait time of an entry's refresh query if a client is ahead of the cached response. `known` is the
+    /// index that the client's call blocks on.
     fn catch_up(&mut self, cx: &mut Context, id: u64, known: Index) {
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| !entry.is_behind_client) else { return };
         let Some(index) = entry.copy.as_ref().map(|copy| copy.index).filter(|index| *index < known) else { return };
@@ -234,7 +245,7 @@ impl ReadCache {
         }
     }
 
-    /// Returns the ID of the entry for a call, which is made and filled if there is none.
+    /// Returns the ID of the entry for a call. If there is none, creates the entry and starts fetching its response.
     fn entry_for(&mut self, cx: &mut Context, key: Bytes, call: Call, refresh: Refresh, authority: &Authority) -> u64 {
         if let Some(id) = self.ids.get(&key) {
             return *id;
@@ -261,13 +272,14 @@ impl ReadCache {
         self.last_id
     }
 
-    /// Replaces the copy of an entry if the caller's permissions have changed.
+    /// Drops and refetches an entry's response if the caller's permissions have changed.
     ///
     /// # Errors
-    /// Fails if no server can resolve the token, and the down policy allows nothing.
-    fn follow_authority(&mut self, cx: &mut Context, id: u64, authority: Authority) -> Result<(), Error> {
+    /// Fails if no server can resolve the token and the down policy does not allow access.
+    fn update_authority(&mut self, cx: &mut Context, id: u64, authority: Authority) -> Result<(), Error> {
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.authority != authority) else { return Ok(()) };
-        // Only the down policy gives permissions without a holder to a token that had one.
+        // The token was resolved earlier, but the new permissions name no holder. That happens only when the down
+        // policy applies.
         if authority.holder().is_none() && entry.authority.holder().is_some() {
             return match cx.config.acl.when_down {
                 DownPolicy::Allow => Ok(()),
@@ -278,12 +290,12 @@ impl ReadCache {
         }
         lictor_base::reached!("a cached response is dropped because its token's rules have changed");
         (entry.authority, entry.has_new_rules) = (authority, true);
-        self.drop_copy(id);
+        self.drop_response(id);
         self.fetch(cx, id, true);
         Ok(())
     }
 
-    /// Asks the servers without blocking. An open call of that kind is enough, unless the answer must be `newer` than it.
+    /// Sends a non-blocking query to the servers. A pending non-blocking query is reused unless `newer` is set.
     fn fetch(&mut self, cx: &mut Context, id: u64, newer: bool) {
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| newer || !entry.is_fetching) else { return };
         if self.due.get(&id).is_none() {
@@ -293,11 +305,13 @@ impl ReadCache {
         entry.ask(cx, id, Index(0));
     }
 
-    /// Handles the servers' reply for an entry. Returns the outcomes of its calls; those with [`Outcome::Block`] must be looked up again.
+    /// Handles the servers' reply for an entry and returns the outcomes of the entry's calls. Calls with
+    /// [`Outcome::Block`] must be looked up again.
     pub(super) fn handle_reply(&mut self, cx: &mut Context, id: u64, reply: Reply) -> Vec<(Ticket, Outcome)> {
         match reply {
             Ok(response) => self.handle_answer(cx, id, response),
-            // A lagging server may not know a new token or query yet, so the ordinary path gives the final answer.
+            // A lagging server may not know about a new token or prepared query yet. Bypass the cache, so that a normal
+            // read gives the final answer.
             Err(error) if is_refusal(&error) => {
                 self.remove(id).map_or_else(Vec::new, |mut entry| entry.release(|| Outcome::Bypass))
             }
@@ -308,19 +322,19 @@ impl ReadCache {
     fn handle_answer(&mut self, cx: &mut Context, id: u64, mut response: Response) -> Vec<(Ticket, Outcome)> {
         let before = self.entries.get(&id).and_then(|entry| entry.copy.as_ref());
         let unchanged_since = before.filter(|copy| copy.has_same_result(&response)).map(|copy| copy.index);
-        self.drop_copy(id);
+        self.drop_response(id);
         let Some(key_bytes) = self.entries.get(&id).map(|entry| entry.key.len()) else { return Vec::new() };
         let bytes = wire::size(&response) + 2 * key_bytes;
         let index = response.meta_mut().map(|meta| meta.index).unwrap_or_default();
         let response = Arc::new(response);
         let miss = || Outcome::Reply(Ok(Response::Cached(Answer { response: Arc::clone(&response), age: None })));
-        let has_room = self.make_room(cx, bytes);
+        let has_room = self.evict_for(cx, bytes);
 
         let entry = self.entries.get_mut(&id).expect("only entries that hold a response are evicted");
         entry.is_behind_client = entry.blocked.values().any(|known| *known > index);
         let mut outcomes: Vec<_> = entry.waiting.drain(..).map(|(ticket, _)| (ticket, miss())).collect();
         let has_new_rules = std::mem::take(&mut entry.has_new_rules);
-        // A change that the filter hides moves the index too. Clients that hold this very result stay blocked.
+        // The index also advances on changes that the filter hides. Clients that already have this result stay blocked.
         let is_current = |_: &Ticket, known: &mut Index| has_room && !has_new_rules && unchanged_since == Some(*known);
         let current: Vec<_> = entry.blocked.extract_if(.., is_current).map(|(ticket, _)| (ticket, index)).collect();
         outcomes.extend(entry.release(|| match (has_new_rules, has_room) {
@@ -337,7 +351,7 @@ impl ReadCache {
             Refresh::Watch => (None, entry.asked + WATCH_PAUSE),
             Refresh::Poll => (Some(cx.now), cx.now + poll_period(&cx.config.acl)),
         };
-        entry.copy = Some(Kept { response, index, bytes, confirmed, was_idle: false });
+        entry.copy = Some(CachedResponse { response, index, bytes, confirmed, was_idle: false });
         (entry.is_fetching, entry.is_failing) = (false, false);
         (self.bytes, self.copies) = (self.bytes + bytes, self.copies + 1);
         self.due.set(id, next);
@@ -361,9 +375,10 @@ impl ReadCache {
         outcomes
     }
 
-    /// Evicts the least recently used copies until one of this size fits, and returns whether it does. A copy with open calls stays.
-    fn make_room(&mut self, cx: &mut Context, bytes: usize) -> bool {
-        while bytes <= MAX_BYTES && (self.bytes + bytes > MAX_BYTES || self.copies >= MAX_COPIES) {
+    /// Evicts the least recently used responses until there is space for another `bytes` bytes. Returns whether enough
+    /// space was freed. Entries with open calls are never evicted.
+    fn evict_for(&mut self, cx: &mut Context, bytes: usize) -> bool {
+        while bytes <= MAX_BYTES && (self.bytes + bytes > MAX_BYTES || self.copies >= MAX_RESPONSES) {
             let is_unused =
                 |entry: &Entry| entry.copy.is_some() && entry.waiting.is_empty() && entry.blocked.is_empty();
             let unused = self.entries.iter().filter(|(_, entry)| is_unused(entry));
@@ -374,27 +389,27 @@ impl ReadCache {
         bytes <= MAX_BYTES
     }
 
-    fn drop_copy(&mut self, id: u64) {
+    fn drop_response(&mut self, id: u64) {
         if let Some(copy) = self.entries.get_mut(&id).and_then(|entry| entry.copy.take()) {
             (self.bytes, self.copies) = (self.bytes - copy.bytes, self.copies - 1);
         }
     }
 
     fn remove(&mut self, id: u64) -> Option<Entry> {
-        self.drop_copy(id);
+        self.drop_response(id);
         self.due.clear(&id);
         let entry = self.entries.remove(&id)?;
         self.ids.remove(&entry.key);
         Some(entry)
     }
 
-    /// Refreshes the copies that are due, and retires those that nobody uses.
+    /// Refreshes the entries that are due. Unused entries stop being refreshed and are eventually dropped.
     pub(super) fn poll(&mut self, cx: &mut Context) {
         while let Some(id) = self.due.pop_due(cx.now) {
             let Some(entry) = self.entries.get_mut(&id) else { continue };
             match &mut entry.copy {
                 Some(copy) if cx.now < entry.used + REFRESHED_FOR => {
-                    // After a failure, a call that does not block shows at once that the servers are back.
+                    // After a failure, use a non-blocking call, which shows immediately whether the servers are back.
                     let index = if copy.confirmed.is_none() { copy.index } else { Index(0) };
                     entry.ask(cx, id, index);
                 }
@@ -413,14 +428,14 @@ impl ReadCache {
     }
 }
 
-/// Returns whether an error is the servers' answer, rather than a failure to get one.
+/// Returns whether an error is a definitive answer from the servers, rather than a failure to reach them.
 const fn is_refusal(error: &Error) -> bool {
     error.is_permission_denied()
         || matches!(error, Error::UnknownToken | Error::RootToken | Error::NoSuchQuery | Error::BadQuery(_))
 }
 
-/// Returns the interval at which a request that cannot block is repeated. It also bounds how long a copy outlives the token that is
-/// stored in a prepared query.
+/// Returns the polling interval for a request that does not support blocking. A prepared query can store a token, and
+/// that token can become invalid. The interval also limits how long the query's cached response is served after that.
 fn poll_period(acl: &Acl) -> Duration {
     (acl.ttl.unwrap_or(Acl::TTL) / 2).clamp(POLL_PERIOD.1, POLL_PERIOD.0)
 }

@@ -1,4 +1,5 @@
-//! What every machine of the agent is given: the time, the configuration, and the queues for its actions and outputs.
+//! The context that the agent passes to each of its state machines: the time, the configuration, and the queues for
+//! actions and outputs.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -23,31 +24,31 @@ use crate::rng::Rng;
 use crate::services::registrations::StateFileChange;
 use crate::time::{Duration, Instant};
 
-/// As in Consul, a query blocks up to a sixteenth longer, so that those that began together do not all return together.
+/// The divisor for the jitter of blocking queries. As in Consul, a query blocks up to a sixteenth longer than
+/// requested. Without jitter, queries that started together would all return at once.
 const JITTER_FRACTION: u32 = 16;
 
-/// The sender of a message.
+/// The origin of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// An agent of this datacenter.
+    /// An agent in this datacenter.
     Here,
-    /// A server of another datacenter.
+    /// A server in another datacenter.
     Remote,
 }
 
-/// The surroundings of a machine.
+/// The shared context of the agent's state machines.
 #[derive(Debug)]
 pub(super) struct Context {
     pub(super) now: Instant,
     pub(super) config: Arc<Config>,
-    /// The file tasks that the owner has not completed.
+    /// The file tasks that the driver has not completed yet.
     pub(super) file_tasks: FileTasks,
-    /// The checksum of the datacenter's name, which every message carries.
+    /// The checksum of the datacenter's name. Every message carries this checksum.
     cluster: u32,
     outputs: VecDeque<Output>,
     actions: VecDeque<Action>,
-    /// The newest version of the protocol that each live member reads, in the pools of this datacenter and of all
-    /// servers.
+    /// The newest readable protocol version of each live member. The map covers both the LAN and the WAN pool.
     pub(super) protocols: Arc<BTreeMap<PeerId, Protocol>>,
 }
 
@@ -65,12 +66,14 @@ impl Context {
         }
     }
 
-    /// Returns true once in `n` times if `rare_choices` is on, so that simulations take legal but rare paths.
+    /// Returns `true` with a probability of 1 in `n` if `rare_choices` is enabled, and `false` otherwise. Simulations
+    /// enable that option to exercise code paths that are legal but rare.
     pub(super) fn chooses_rarely(&self, rng: &mut Rng, n: u64) -> bool {
         self.config.rare_choices && rng.one_in(n)
     }
 
-    /// Sets the time of day. A small difference is what the input has waited, and changes nothing.
+    /// Sets the wall-clock time. Adjustments of less than a second are ignored, because they only reflect how long the
+    /// input was queued.
     pub(super) fn set_time_of_day(&mut self, time: Duration) {
         if self.config.time_of_day(self.now).is_none_or(|known| known.abs_diff(time) >= Duration::from_secs(1)) {
             let local = &mut Arc::make_mut(&mut self.config).local;
@@ -78,19 +81,19 @@ impl Context {
         }
     }
 
-    /// Returns until when a query blocks: for the wait that it asks for, within the limit, plus jitter.
+    /// Returns the deadline of a blocking query: the requested wait, capped at the limit, plus random jitter.
     pub(super) fn draw_block_deadline(&self, rng: &mut Rng, wait: Option<Duration>) -> Instant {
         let limit = self.config.limits.max_wait;
         let wait = wait.filter(|wait| !wait.is_zero()).map_or(limit, |wait| wait.min(limit));
         self.now + wait + rng.duration(Duration::ZERO, wait / JITTER_FRACTION)
     }
 
-    /// Returns the longest time for which a query blocks, jitter included.
+    /// Returns the maximum time for which a query can block, including jitter.
     pub(super) fn longest_block(&self) -> Duration {
         self.config.limits.max_wait + self.config.limits.max_wait / JITTER_FRACTION
     }
 
-    /// Returns the newest version of the protocol that an agent reads, as far as we know.
+    /// Returns the newest protocol version that both this agent and `peer` are known to support.
     pub(super) fn reads(&self, peer: PeerId) -> Protocol {
         self.protocols.get(&peer).copied().unwrap_or_default().min(self.config.protocol)
     }
@@ -105,17 +108,17 @@ impl Context {
         self.actions.pop_front()
     }
 
-    /// Queues an output for the owner.
+    /// Queues an output for the driver.
     pub(super) fn output(&mut self, output: Output) {
         self.outputs.push_back(output);
     }
 
-    /// Queues a notice for the owner.
+    /// Queues a notice for the driver.
     pub(super) fn notify(&mut self, notice: Notice) {
         self.output(Output::Notice(notice));
     }
 
-    /// Returns the next output for the owner.
+    /// Returns the next output for the driver.
     pub(super) fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
@@ -124,19 +127,19 @@ impl Context {
         !self.outputs.is_empty()
     }
 
-    /// Sends a message to an agent, which need not be a member of raft.
+    /// Sends a message to an agent, which need not be a raft member.
     pub(super) fn send_to(&mut self, to: PeerId, address: SocketAddr, body: Body) {
         self.reply_to(to, address, self.reads(to), body);
     }
 
-    /// Sends a reply to an agent that reads this version of the protocol.
+    /// Sends a reply to an agent that can read protocol version `reads`.
     pub(super) fn reply_to(&mut self, to: PeerId, address: SocketAddr, reads: Protocol, body: Body) {
         let Config { id: from, address: own, protocol: knows, .. } = *self.config;
         let envelope = Envelope { from, to, address: own, cluster: self.cluster, body, knows, reads };
         self.output(Output::Message { to: address, envelope });
     }
 
-    /// Sends a message to a server of another datacenter, which answers to where it finds us.
+    /// Sends a message to a server in another datacenter. The envelope carries this server's WAN address for the reply.
     pub(super) fn send_remote(&mut self, to: PeerId, address: SocketAddr, datacenter: String, body: Body) {
         let Config { id: from, address: own, .. } = *self.config;
         let own = self.config.wan.as_ref().map_or(own, |wan| SocketAddr::new(wan.address.ip(), own.port()));
@@ -152,7 +155,7 @@ impl Context {
         self.output(Output::MessageAbroad { to: address, datacenter, envelope });
     }
 
-    /// Returns the origin of a message; `None` if it is misdirected, or may not cross datacenters.
+    /// Returns the origin of a message, or `None` if the message is misdirected or is not allowed to cross datacenters.
     pub(super) fn origin_of(&self, envelope: &Envelope) -> Option<Origin> {
         if envelope.to != self.config.id || envelope.from == self.config.id {
             None
@@ -163,7 +166,7 @@ impl Context {
         }
     }
 
-    /// Begins a file task. The owner completes them in order.
+    /// Starts a file task. The driver completes file tasks in order.
     pub(super) fn change_files(&mut self, purpose: Purpose, ops: Vec<FileOp>) {
         if !ops.is_empty() {
             let id = self.file_tasks.begin(purpose);
@@ -171,7 +174,8 @@ impl Context {
         }
     }
 
-    /// Returns what a state file of the previous run holds. One that is unreadable is reported.
+    /// Decodes a state file that was read at startup. Returns `None` if the file is missing or unreadable. An
+    /// unreadable file is also reported to the operator.
     pub(super) fn read_state<T: DeserializeOwned>(
         &mut self,
         files: &BTreeMap<FileName, Bytes>,
@@ -183,20 +187,21 @@ impl Context {
             .ok()
     }
 
-    /// Replaces a state file. `name` is below [`FOLDER`], of letters, digits and `/`.
+    /// Replaces a state file. `name` is relative to [`FOLDER`] and consists of letters, digits and `/`.
     pub(super) fn write_state<T: Serialize>(&mut self, name: &str, value: &T, then: WhenDurable) {
         self.change_files(Purpose::State(then), replace(&format!("{FOLDER}{name}"), seal(value).into()).to_vec());
     }
 
-    /// Writes the mark of the log. If it `fits` into the place of the former one, it overwrites that: both lie in one
-    /// sector, so that a crash leaves one of them.
+    /// Writes the log mark. Recovery uses this mark to detect lost log writes. If `fits` is set, the new mark
+    /// overwrites the old mark in place. The mark lies within one disk sector, so after a crash either the old or the
+    /// new mark is intact.
     pub(super) fn write_log_mark(&mut self, bytes: Bytes, fits: bool) {
         let file = format!("{FOLDER}{LOG_MARK}");
         let ops = if fits { vec![FileOp::Write { file, offset: 0, bytes }] } else { replace(&file, bytes).to_vec() };
         self.change_files(Purpose::State(WhenDurable::LogMark), ops);
     }
 
-    /// Replaces several files with the same content. They become durable together.
+    /// Replaces several files with the same content, in a single file task.
     pub(super) fn replace_files(&mut self, files: &[&str], bytes: &Bytes, then: WhenDurable) {
         let ops = files.iter().flat_map(|file| replace(file, bytes.clone())).collect();
         self.change_files(Purpose::State(then), ops);
@@ -208,7 +213,7 @@ impl Context {
         self.change_files(Purpose::State(WhenDurable::Nothing), vec![FileOp::Remove { file }]);
     }
 
-    /// Makes several changes of state files, which become durable together. Returns false if there is none to make.
+    /// Applies several state file changes in a single file task. Returns `false` if there are no changes.
     pub(super) fn change_states(&mut self, changes: Vec<StateFileChange>, then: WhenDurable) -> bool {
         let mut ops = Vec::new();
         for StateFileChange { name, content } in changes {
@@ -223,7 +228,7 @@ impl Context {
     }
 }
 
-/// Replaces a file as a whole: a crash leaves either the old content or the new one.
+/// Returns the operations that replace a file atomically, so that a crash leaves either the old or the new content.
 fn replace(file: &str, bytes: Bytes) -> [FileOp; 3] {
     let draft = format!("{file}{UNFINISHED}");
     [

@@ -1,4 +1,4 @@
-//! File tasks: changes of files beside the log that the owner has not completed yet.
+//! Tracks the file tasks that the driver has not completed yet. A file task changes files other than the raft log.
 
 use std::collections::BTreeMap;
 
@@ -8,53 +8,53 @@ use crate::raft::Position;
 /// The purpose of a file task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// A snapshot.
+    /// Writes or removes a snapshot.
     Snapshot(SnapshotTask),
-    /// A state file.
+    /// Writes or removes a state file.
     State(WhenDurable),
 }
 
 /// The purpose of a snapshot's file task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SnapshotTask {
-    /// A piece of our own snapshot.
+    /// Writes a chunk of this server's own snapshot.
     OwnPiece,
-    /// The name of our own snapshot, which is complete with it.
+    /// Renames this server's own snapshot to its final name, which completes the snapshot.
     OwnName(Position),
-    /// A piece of a leader's snapshot: all before `next` are durable with it.
+    /// Writes a chunk of a leader's snapshot. All chunks before `next` are then durable.
     ReceivedPiece { position: Position, next: u32 },
-    /// The name of a leader's snapshot, which is complete with it.
+    /// Renames a leader's snapshot to its final name, which completes the snapshot.
     ReceivedName(Position),
-    /// The removal of something obsolete.
+    /// Removes obsolete files.
     Cleanup,
 }
 
-/// The consequence of a state file becoming durable.
+/// The action to take once a state file is durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum WhenDurable {
-    /// Nothing. A task that fails on a full disk is not retried.
+    /// Do nothing. If the task fails because the disk is full, it is not retried.
     Nothing,
-    /// This call is answered.
+    /// Answer this call.
     Answer(Ticket),
-    /// The user events up to the clock that was written are delivered.
+    /// Deliver the user events up to the Lamport time that was written.
     DeliverEvents,
-    /// A restart rejoins the members of the LAN pool.
+    /// Record that the LAN member list has been saved. The agent rejoins these members after a restart.
     Members,
-    /// A restart rejoins the servers of other datacenters.
+    /// Record that the WAN server list has been saved. The agent rejoins these servers after a restart.
     WanServers,
-    /// The agent has left its pool.
+    /// Finish leaving the gossip pool.
     Left,
-    /// The promise with this number is sent to the server that bootstraps a cluster: see `membership/bootstrap.rs`.
+    /// Send the bootstrap promise with this number to the proposing server (see `membership/bootstrap.rs`).
     Promise(u64),
-    /// The next states of checks may be written.
+    /// Allow the next batch of check states to be written.
     CheckStates,
-    /// The mark of the log may be renewed.
+    /// Allow the log mark to be written again.
     LogMark,
-    /// Others are shown the ID of our datacenter.
+    /// Advertise this datacenter's ID to other agents.
     DatacenterId,
-    /// The names of other datacenters stay bound over a restart.
+    /// Record that the names and IDs of remote datacenters have been saved.
     DatacenterNames,
-    /// Requests that changed the gossip keyring up to this revision are answered.
+    /// Answer all pending keyring changes up to this revision.
     Keyring { wan: bool, revision: u64 },
 }
 
@@ -66,7 +66,7 @@ pub(crate) struct FileTasks {
 }
 
 impl FileTasks {
-    /// Gives a change its number.
+    /// Registers a new file task and returns its ID.
     pub(crate) fn begin(&mut self, purpose: Purpose) -> JobId {
         self.last = self.last.next();
         self.pending.insert(self.last, purpose);
@@ -78,12 +78,12 @@ impl FileTasks {
         self.pending.remove(&id)
     }
 
-    /// Returns the number that was given last.
+    /// Returns the ID of the most recently started task.
     pub(super) const fn last(&self) -> JobId {
         self.last
     }
 
-    /// Returns how many pieces and names of our own snapshot are on their way to the disk.
+    /// Returns the number of pending tasks that write or rename this server's own snapshot.
     pub(super) fn own_snapshot_len(&self) -> usize {
         let is_own = |purpose: &&Purpose| {
             matches!(purpose, Purpose::Snapshot(SnapshotTask::OwnPiece | SnapshotTask::OwnName(_)))

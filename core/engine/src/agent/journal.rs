@@ -1,7 +1,11 @@
-//! A server's record of recent activity: elections, members, health changes, locks and remote execution jobs.
+//! A server's record of recent activity: elections, membership changes, health changes, locks and remote execution
+//! jobs.
 //!
-//! The journal observes the log entries that the server applies. It is in memory only, and has no timers and no outputs. An entry that was
-//! committed before this server received it has no known time, so it updates the journal's state without creating an event.
+//! The journal observes the log entries that the server applies. The journal is kept in memory only, and has no timers
+//! and no outputs.
+//!
+//! An entry may already be committed when this server receives it. The time of such a change is unknown, so the entry
+//! updates the journal's state but creates no event.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -25,10 +29,11 @@ use crate::time::Duration;
 /// The number of events that are kept for each [`Subject`].
 const EVENTS: usize = 200;
 
-/// The maximum total length of an event's node, service and key. Authorization needs them in full, so a longer event is not recorded.
+/// The maximum combined length of an event's node name, service name and key. A longer event is not recorded. These
+/// fields cannot be truncated, because authorization needs them in full.
 const SUBJECT_BYTES: usize = 1 << 10;
 
-/// The length to which the name of a check or a session is truncated.
+/// The maximum length of a check or session name. Longer names are truncated.
 const NAME_BYTES: usize = 128;
 
 /// The maximum number of failing checks in a reply.
@@ -37,29 +42,31 @@ const FAILING_CHECKS: usize = 4096;
 /// The prefix of the session names that `lictor exec` and `consul exec` use.
 const JOB_SESSION: &str = "Remote Exec";
 
-/// The keys that a command tries to lock or unlock, with their holders before the command.
+/// The keys that a command tries to lock or unlock. Each key is paired with its previous holder.
 pub(super) type Holders = Vec<(Key, Option<SessionId>)>;
 
-/// A check that is not passing, and the time at which it entered its status, if that is known.
+/// A check that is not passing, paired with the time of its last status change, if known.
 type Failing = (Arc<Check>, Option<Duration>);
 
 /// The recent events, and the state that is needed to detect further ones.
 #[derive(Debug, Default)]
 pub(super) struct Journal {
     started: Option<Duration>,
-    /// The last index that was committed before this server received its entry, or that was on disk at the start.
+    /// The index of the last entry that is treated as a replay. An entry is a replay if it was already committed when
+    /// this server received it, or if it was already on disk at startup.
     replayed: Index,
-    /// The events with their serial numbers, the newest last.
+    /// The events of each subject with their serial numbers, oldest first.
     events: BTreeMap<Subject, VecDeque<(u64, Event)>>,
     serial: u64,
     /// The store's failing checks by node and check ID.
     failing: BTreeMap<Name, BTreeMap<String, Failing>>,
-    /// The live sessions whose end is an event: those of jobs, and those that may hold locks.
+    /// The live sessions whose end will create an event. These are remote execution sessions and sessions that may hold
+    /// locks.
     sessions: BTreeMap<SessionId, Arc<Session>>,
 }
 
 impl Journal {
-    /// Creates the journal of a server that starts with `store` and a log that ends at `last`.
+    /// Creates a server's journal at startup. `last` is the index of the last entry in the server's log.
     pub(super) fn new(store: &Store, last: Index, now: Option<Duration>) -> Self {
         let mut journal = Self { started: now, replayed: last, ..Self::default() };
         journal.reload(store);
@@ -71,7 +78,7 @@ impl Journal {
         self.replayed = self.replayed.max(commit);
     }
 
-    /// Reads the state again after the whole store was replaced. An unchanged check keeps its time.
+    /// Reloads the journal's state after the whole store was replaced. An unchanged check keeps its timestamp.
     pub(super) fn reload(&mut self, store: &Store) {
         let before = std::mem::take(&mut self.failing);
         for check in store.nodes().flat_map(|node| store.checks_of(&node.name)).filter(|check| check.status != PASSING)
@@ -107,7 +114,7 @@ impl Journal {
         }
     }
 
-    /// Records the election of `leader`, whose first entry the store has just applied.
+    /// Records the election of `leader`. The store has just applied that leader's first entry.
     pub(super) fn observe_election(&mut self, store: &Store, now: Option<Duration>, leader: &str) {
         self.record(now.filter(|_| store.index() > self.replayed), event(Kind::LeaderElected, leader));
     }
@@ -115,7 +122,7 @@ impl Journal {
     /// Records the effects of the command that the store has just applied.
     pub(super) fn observe(&mut self, store: &Store, now: Option<Duration>, holders: Holders, changes: &[StoreChange]) {
         let now = now.filter(|_| store.index() > self.replayed);
-        // Most registrations involve only passing checks. They need no scan of their node.
+        // Most registrations involve only passing checks and do not require a scan of their node.
         let involves_failure = changes.iter().any(
             |change| matches!(change, StoreChange::Topic(Topic::Catalog(CatalogTopic::State(state))) if &**state != PASSING),
         );
@@ -214,7 +221,8 @@ impl Journal {
         events.push_back((self.serial, Event { time, ..event }));
     }
 
-    /// Returns the latest `count` events that the caller may read, and the times of the failing checks if `with_failing` is set.
+    /// Returns the latest `count` events that the caller may read. If `with_failing` is set, also returns when each
+    /// failing check entered its status.
     pub(super) fn read(&self, authority: &Authority, count: usize, with_failing: bool) -> Activity {
         let mut events = Vec::new();
         for of_subject in self.events.values() {
@@ -281,7 +289,7 @@ mod tests {
     use super::*;
     use crate::api::catalog::{Node, Registration};
 
-    /// Applies the registration of a node check at the next index. The time in seconds equals the index.
+    /// Registers a node check at the next log index. The index also serves as the time, in seconds.
     fn report(journal: &mut Journal, store: &mut Store, id: &str, status: &str, output: &str) {
         let (node, index) =
             (Node { name: "a".into(), address: "10.0.0.1".into(), ..Node::default() }, store.index().next());
@@ -293,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_those_of_status_changes_that_the_server_saw_happen() {
+    fn times_reflect_only_status_changes_that_the_server_observed() {
         let mut store = Store::default();
         let mut journal = Journal::new(&store, Index(1), None);
         report(&mut journal, &mut store, "replayed", "critical", "");

@@ -1,4 +1,4 @@
-//! The hub between the machines: polls each, performs its actions, and brings it the results.
+//! Connects the agent's state machines: polls each one, performs its actions, and passes the results back to it.
 
 use super::action::{Action, InternalCall};
 use super::calls::Caller;
@@ -9,16 +9,14 @@ use super::storage::Receipt;
 use super::{Agent, access};
 use crate::api::{Error, Response};
 use crate::disk::file::JobOutcome;
-use crate::gossip::Status;
 use crate::id::{JobId, PeerId};
 use crate::io::{Notice, ServerEvent};
-use crate::peers::server_info::ServerInfo;
 use crate::raft::ChangeError;
 use crate::state::snapshot::Snapshot;
 use crate::state::store::StoreChange;
 
 impl Agent {
-    /// Performs all queued actions, and those that follow from them.
+    /// Performs all queued actions, including any actions that are queued in the process.
     pub(super) fn perform_actions(&mut self) {
         while let Some(action) = self.cx.poll_action() {
             match action {
@@ -57,7 +55,8 @@ impl Agent {
         self.perform_actions();
     }
 
-    /// Follows the servers in the pool: a server bootstraps a cluster with them, a client agent routes calls to them.
+    /// Handles the current set of servers in the pool. A server uses the set to bootstrap a cluster, and a client agent
+    /// uses it to route calls.
     pub(super) fn poll_servers(&mut self) {
         let is_changed = self.membership.take_changed();
         if self.cx.config.server {
@@ -67,8 +66,7 @@ impl Agent {
         }
         let (now, members) = (self.cx.now, self.membership.gossip.live());
         if is_changed {
-            let servers = self.membership.servers(&self.cx.config);
-            let live: Vec<ServerInfo> = servers.filter(|server| server.status == Status::Alive).collect();
+            let live = self.membership.alive_servers(&self.cx.config);
             let was_alone = self.membership.router.is_empty();
             let gone: Vec<PeerId> = self.membership.router.update(now, &live, members);
             self.reroute(|attempt| gone.contains(&attempt.to));
@@ -80,18 +78,20 @@ impl Agent {
         self.membership.router.handle_timeout(now, members);
     }
 
-    /// Polls checks, anti-entropy, remote execution and the renewal of tokens, all of which make internal calls.
+    /// Polls the components that make internal calls: checks, anti-entropy, remote execution, token renewal and
+    /// replication, and the read cache.
     pub(super) fn poll_services(&mut self) {
         let (now, is_leaving) = (self.cx.now, self.membership.is_leaving());
         self.services.registrations.note_cluster(self.membership.gossip.live());
-        // The leader removes the node of an agent that has left from the catalog: it must not come back. A clone of another
-        // agent would overwrite that agent's node.
+        // Pause anti-entropy while leaving, because it would re-register the node after the leader has removed it from
+        // the catalog. Also pause anti-entropy if this agent may be a clone of another agent, because it would
+        // overwrite the original agent's node.
         self.services.registrations.set_silent(is_leaving || self.membership.gossip.is_contested());
         self.services.registrations.close_batch(now);
         self.services.poll_registrations(&mut self.cx);
         self.poll_tokens();
         if let Some(call) = self.leadership.poll_replication(&mut self.cx, &self.store) {
-            // One of an earlier term may still be open.
+            // A request from an earlier term may still be pending.
             self.cx.act(Action::Cancel(InternalCall::TokenList));
             self.cx.act(Action::Call(InternalCall::TokenList, call));
         }
@@ -103,10 +103,11 @@ impl Agent {
         self.perform_actions();
     }
 
-    /// Proposes what the leader's tasks find due. A leader whose disk stays unhealthy transfers its leadership.
+    /// Proposes the commands and membership changes that the leader's tasks have produced. Also transfers leadership if
+    /// the leader's disk stays unhealthy.
     pub(super) fn poll_leadership(&mut self) {
         if self.storage.stays_unhealthy(&self.cx)
-            && let Some(to) = self.raft.hand_over_if_hampered()
+            && let Some(to) = self.raft.transfer_if_unfit_to_lead()
         {
             self.cx.notify(Notice::Servers(ServerEvent::HandsOver { to }));
         }
@@ -122,14 +123,14 @@ impl Agent {
         let raft = RaftView::of(&self.raft);
         if let Some(change) = self.leadership.poll_change(&mut self.cx, &raft, &self.store, self.membership.view()) {
             let event = leadership::event_of(change, &raft, self.membership.view());
-            // A change that is refused stays due.
+            // A rejected change stays due and is retried later.
             if let (Ok(_), Some(event)) = (self.change_members(change), event) {
                 self.cx.notify(Notice::Servers(event));
             }
         }
     }
 
-    /// Proposes what brings raft's members and the catalog in line with the pool.
+    /// Proposes the changes that reconcile the raft configuration and the catalog with the gossip pool.
     pub(super) fn reconcile(&mut self) {
         let raft = RaftView::of(&self.raft);
         for proposal in self.leadership.reconcile(&mut self.cx, &raft, &self.membership.gossip, &self.store) {
@@ -141,7 +142,7 @@ impl Agent {
         }
     }
 
-    /// Fails the writes in the log of a leader that cannot commit them.
+    /// Fails the pending writes if this leader cannot commit them.
     pub(super) fn observe_commits(&mut self) {
         let raft = RaftView::of(&self.raft);
         self.leadership.observe_commits(&mut self.cx, &raft, self.membership.view(), self.storage.is_full());
@@ -152,7 +153,7 @@ impl Agent {
         }
     }
 
-    /// Shows the store to the leader's tasks, and advances the held calls once this leader is ready to serve.
+    /// Passes the current store to the leader's tasks, and resumes the held calls once this leader is ready to serve.
     pub(super) fn observe_store(&mut self) {
         let was_ready = self.leadership.is_ready();
         let protocol_of = |id| self.peers.knows(self.cx.now, self.cx.config.raft.election_timeout, id);
@@ -166,12 +167,14 @@ impl Agent {
         }
     }
 
-    /// Gives the replies to internal calls to their machines, and opens another batch for what follows from them.
+    /// Delivers the reply of each internal call to the state machine that made the call. Opens another batch for the
+    /// resulting work.
     pub(super) fn handle_internal_replies(&mut self) {
         for (id, reply) in self.calls.internal.take_answered() {
             let Some(purpose) = self.calls.internal.finish(id) else { continue };
             self.open_batch = true;
-            // Only anti-entropy makes use of the cause of a refusal.
+            // A permission denial names the missing rule. Only anti-entropy uses that detail, so remove it from the
+            // other replies.
             let reply =
                 if let InternalCall::Registrations(_) = purpose { reply } else { reply.map_err(Error::without_cause) };
             match purpose {
@@ -179,7 +182,7 @@ impl Agent {
                 InternalCall::Coordinate => {}
                 InternalCall::Registrations(number) => {
                     self.services.registrations.handle_answer(self.cx.now, number, reply);
-                    // A service may have taken its tags from the catalog.
+                    // A service may have adopted its tags from the catalog, so wake the queries on local state.
                     self.calls.wake_local();
                 }
                 InternalCall::Exec(asked) => self.services.runner.handle_answer(self.cx.now, asked, reply),
@@ -196,7 +199,7 @@ impl Agent {
         }
     }
 
-    /// Gives the outcome of a file task to the machine that began it.
+    /// Passes the outcome of a file task to the state machine that started it.
     pub(super) fn handle_file_task(&mut self, id: JobId, outcome: JobOutcome) {
         let then = match self.cx.file_tasks.finish(id) {
             None => return,
@@ -217,7 +220,7 @@ impl Agent {
             WhenDurable::DeliverEvents => self.membership.handle_clocks_persisted(&mut self.cx, outcome),
             WhenDurable::Members => self.membership.handle_members_written(self.cx.now, outcome),
             WhenDurable::WanServers => self.membership.handle_wan_servers_written(outcome),
-            // The agent leaves even if the disk has no room.
+            // The agent leaves even if the disk is full.
             WhenDurable::Left => self.membership.handle_leaving_persisted(&mut self.cx),
             WhenDurable::Promise(number) => self.membership.handle_promise_persisted(&mut self.cx, number, outcome),
             WhenDurable::DatacenterId => self.membership.handle_datacenter_id_written(&self.cx, outcome),
@@ -230,7 +233,8 @@ impl Agent {
         }
     }
 
-    /// Replaces log and store with a leader's snapshot that is durable, unless the log has passed it.
+    /// Replaces the log and the store with a leader's durable snapshot, unless the log has already moved past the
+    /// snapshot.
     fn install_snapshot(&mut self, Snapshot { meta, store, .. }: Snapshot, receipt: Receipt) {
         if !self.raft.install(&meta) {
             lictor_base::reached!("a snapshot completes after the log has already moved past it");
@@ -241,7 +245,7 @@ impl Agent {
         self.handle_change(&StoreChange::Everything);
         self.journal.reload(&self.store);
         for ticket in self.calls.proposed_up_to(meta.position.index) {
-            // The snapshot may include the proposal or not.
+            // It is unknown whether the snapshot includes the proposal.
             self.calls.reply(ticket, Err(Error::LeadershipLost));
         }
         self.advance_caught_up();

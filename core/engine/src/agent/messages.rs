@@ -1,4 +1,4 @@
-//! Messages from other agents: checked, and given to raft, a machine or a call.
+//! Validates messages from other agents and dispatches them to raft, a state machine or a call.
 
 use std::net::SocketAddr;
 
@@ -15,7 +15,7 @@ use crate::raft::{Change, Entry, Message, MessageKind, Payload};
 use crate::state::store::Command;
 
 impl Agent {
-    /// Checks a message, records its sender, and dispatches it.
+    /// Validates a message, records its sender, and dispatches it.
     pub(super) fn handle_message(&mut self, envelope: Envelope) {
         let Some(origin) = self.cx.origin_of(&envelope) else {
             return self.drop_message(Some(envelope.address), Malformed::Misdirected);
@@ -35,7 +35,7 @@ impl Agent {
             self.advance_held();
         }
         match body {
-            // A client agent takes no part in raft or its bootstrap.
+            // A client agent does not take part in raft or in bootstrapping.
             Body::Raft(_) | Body::Moved { .. } | Body::Bootstrap(_) | Body::LeaderQuery if !self.cx.config.server => {}
             Body::Raft(mut message) => {
                 if let MessageKind::Append { prev, commit, .. } = &message.kind
@@ -44,7 +44,7 @@ impl Agent {
                     self.journal.note_replay(*commit);
                 }
                 let lacks_space = match &mut message.kind {
-                    MessageKind::Append { entries, .. } => !self.keep_fitting(entries),
+                    MessageKind::Append { entries, .. } => !self.truncate_to_fit(entries),
                     MessageKind::Heartbeat { .. } => self.storage.is_full(),
                     _ => false,
                 };
@@ -67,7 +67,7 @@ impl Agent {
             Body::NoSpace if self.raft.members().is_member(from) => self.leadership.note_no_space(self.cx.now, from),
             Body::NoSpace => {}
             Body::Moved { id, address } if self.conflicting_address(id, address).is_none() => {
-                // The report is second-hand, so the server's version is unknown.
+                // Another server reported this address, so the protocol version of the moved server is unknown.
                 self.note_address(id, address, None);
             }
             Body::Moved { .. } => {}
@@ -88,9 +88,10 @@ impl Agent {
         }
     }
 
-    /// Truncates a leader's entries to those for which the disk has room, and returns whether all have. An append without entries
-    /// acts as a heartbeat. A new leader's no-op is always accepted, or that leader could not serve reads.
-    fn keep_fitting(&mut self, entries: &mut Vec<Entry>) -> bool {
+    /// Drops the leader's entries that do not fit on the disk, and returns whether all entries fit. If no entries
+    /// remain, the append message acts as a heartbeat. A new leader's no-op entry is always accepted, because that
+    /// leader cannot serve reads until the entry is committed.
+    fn truncate_to_fit(&mut self, entries: &mut Vec<Entry>) -> bool {
         let log = self.raft.log();
         let fits = |entry: &&Entry| {
             log.has(entry.position()) || self.storage.take_room(entry.size()) || matches!(entry.payload, Payload::Noop)
@@ -100,7 +101,8 @@ impl Agent {
         fitting == all
     }
 
-    /// Refuses what no correct agent sends. Even an authenticated one may have damaged memory.
+    /// Rejects messages that no correct agent would send. Even an authenticated agent may suffer from memory
+    /// corruption.
     fn check(&self, body: &Body) -> Result<(), Malformed> {
         match body {
             Body::Raft(message) if !self.raft.follows_term(message.term) => Err(Malformed::Term(message.term)),
@@ -122,9 +124,9 @@ impl Agent {
         self.cx.notify(Notice::Dropped { from, reason });
     }
 
-    /// Handles a call that another agent forwards for its client.
+    /// Handles a call that another agent forwards on behalf of its client.
     fn handle_forward(&mut self, (from, address): (PeerId, SocketAddr), caller: Caller, mut forward: Forward) {
-        // A resend of a call that is still open.
+        // Ignore a retransmission of a call that is still open.
         if self.calls.by_caller(&caller).is_some() {
             return;
         }
@@ -133,7 +135,7 @@ impl Agent {
                 lictor_base::reached!("a resent keyring change gets the stored reply");
                 return self.calls.reply_to(caller, reply);
             }
-            // Agents of release 0.2.0 and earlier send a keyring change without asking for the server's run.
+            // Agents of release 0.2.0 and earlier send a keyring change without first requesting the server's run ID.
             if forward.run == 0 {
                 forward.run = self.calls.run_id;
             }
@@ -151,8 +153,9 @@ impl Agent {
         }
     }
 
-    /// Returns another address from which a server was just heard, which makes the sender a copy of it. The one at the
-    /// address in raft's configuration is always the original.
+    /// Detects whether a message comes from a cloned server. The sender is a clone if the same server ID was recently
+    /// seen at a different address, and this function then returns that address. A sender is never a clone if the raft
+    /// configuration lists its address.
     fn conflicting_address(&self, id: PeerId, address: SocketAddr) -> Option<SocketAddr> {
         if self.raft.address(id) == Some(address) {
             return None;
@@ -160,7 +163,8 @@ impl Agent {
         self.peers.conflicting_address(self.cx.now, self.cx.config.raft.election_timeout, id, address)
     }
 
-    /// Records from where a server was heard. If the members' list has another address, a leader changes the list.
+    /// Records the source address of a server's message. If the raft configuration lists a different address, the
+    /// configuration needs an update. The leader proposes that update itself, and a follower notifies the leader.
     pub(super) fn note_address(&mut self, from: PeerId, address: SocketAddr, knows: Option<Protocol>) {
         let members = self.raft.members();
         let listed = members.address(from);
@@ -175,11 +179,12 @@ impl Agent {
             return;
         }
         match self.raft.leader() {
-            // The sender may be a copy. A new leader has not heard the original yet, and gives it time to answer.
+            // The sender may be a clone. A new leader has not heard from the original yet, so give the original time to
+            // respond.
             Some(leader)
                 if leader == self.cx.config.id
                     && self.cx.now < self.led_since + self.cx.config.raft.election_timeout => {}
-            // A refused change is proposed again with the server's next message.
+            // A rejected change is proposed again when the server's next message arrives.
             Some(leader) if leader == self.cx.config.id => {
                 let _ = self.change_members(Change::Move { id: from, address });
             }
@@ -190,8 +195,8 @@ impl Agent {
         }
     }
 
-    /// Returns whether this server must announce its address: it knows no leader, and as a non-voter starts no
-    /// election.
+    /// Returns whether this server must announce its address. A non-voter must do so while it knows no leader. Voters
+    /// reveal their address by starting an election, but a non-voter never starts one.
     pub(super) fn announces(&self) -> bool {
         self.raft.leader().is_none() && {
             let members = self.raft.members();
@@ -199,7 +204,7 @@ impl Agent {
         }
     }
 
-    /// Announces this server's address to raft's members, if that is due.
+    /// Announces this server's address to the raft members if an announcement is due.
     pub(super) fn maybe_announce(&mut self) {
         if self.next_announcement > self.cx.now || !self.announces() {
             return;

@@ -1,29 +1,30 @@
-//! The agent: raft, the store, the open calls and six machines, and the code that connects them.
+//! The `Agent` type, which connects raft, the store, the open calls and six smaller state machines.
 //!
-//! | machine | subject |
+//! | state machine | subject |
 //! |---|---|
 //! | `membership/` | the gossip pools: joining, leaving, bootstrapping a cluster, choosing servers |
 //! | `leadership/` | the leader's tasks, session timers, lock delays |
-//! | `storage/` | the log's writer, and snapshots |
+//! | `storage/` | the log writer and snapshots |
 //! | `services/` | services and checks, user events, remote execution |
-//! | `access.rs` | the agent's own tokens, and reports of refusals |
-//! | `cache.rs` | the copies behind cached reads |
+//! | `access.rs` | the agent's own tokens, and reports of denied requests |
+//! | `cache.rs` | the cache for `?cached` reads |
 //!
-//! A machine knows neither the agent, nor its calls, nor raft, nor another machine. It gets a `Context` and plain data
-//! such as a `RaftView`. It returns values, and queues `Action`s for the agent and `Output`s for the owner.
+//! A state machine has no access to the agent, the open calls, raft or the other state machines. It receives a
+//! `Context` and plain data such as a `RaftView`. It returns values, and queues `Action`s for the agent and `Output`s
+//! for the driver.
 //!
-//! The methods of [`Agent`] lie in layers, and each file calls only into those below it:
+//! The methods of [`Agent`] are organized in layers. Each file calls only into the files below it:
 //!
 //! | file | subject |
 //! |---|---|
-//! | this one | [`Agent::handle_input`], [`Agent::poll_output`] and [`Agent::poll_timeout`]; [`crate::io`] has their contract |
-//! | `batch.rs` | the close of a batch, step by step |
+//! | `mod.rs` | [`Agent::handle_input`], [`Agent::poll_output`] and [`Agent::poll_timeout`]; [`crate::io`] defines their contract |
+//! | `batch.rs` | the steps that close a batch |
 //! | `messages.rs` | messages from other agents |
-//! | `machines.rs` | polls the machines, and performs their actions |
-//! | `serving/` | the way of a call. `calls/` has the table of open calls, and the rules that need no agent |
+//! | `machines.rs` | polls the state machines and performs their actions |
+//! | `serving/` | serves calls; `calls/` has the table of open calls and the logic that does not need the agent |
 //! | `replication.rs` | connects raft to the disk and to other servers |
 //!
-//! Read `serving/advance.rs` first, then `batch.rs`: together they are the way of a write.
+//! To follow the path of a write, read `serving/advance.rs` and then `batch.rs`.
 
 mod access;
 mod action;
@@ -83,10 +84,10 @@ pub use crate::state::view::View;
 use crate::time::{Duration, Instant};
 pub use calls::activity::Operation;
 
-/// An agent: see [`crate::io`] for the contract with its owner.
+/// The deterministic state machine of one agent. See [`crate::io`] for the contract with its driver.
 ///
-/// Invariants, between batches: everything committed is applied; every open call is in exactly one stage; the published
-/// view is of the current store.
+/// Three invariants hold between batches. All committed entries are applied. Every open call is in exactly one stage.
+/// The published view reflects the current store.
 #[derive(Debug)]
 pub struct Agent {
     cx: Context,
@@ -95,7 +96,7 @@ pub struct Agent {
     store: Store,
     calls: Calls,
     shared_result: SharedResult,
-    /// The recent changes of the store; `None` unless change streams read from this server.
+    /// The recent changes to the store. It is `None` if this server is not serving any change stream.
     change_journal: Option<Box<crate::state::changes::Journal>>,
     lookahead: Lookahead,
     cache: ReadCache,
@@ -108,44 +109,45 @@ pub struct Agent {
     /// Recent activity, for the web UI. Empty on a client agent.
     journal: Journal,
     peers: Peers,
-    /// The time of the last change of leader.
+    /// The time of the last leader change.
     led_since: Instant,
-    /// The time at which this follower's connection to its leader last ended.
+    /// The time at which this follower last lost its connection to the leader.
     leader_disconnected: Option<Instant>,
-    /// The time of the next announcement of this server's address.
+    /// The time at which this server next announces its address.
     next_announcement: Instant,
-    /// The time of the next sweep of the store's backlog.
+    /// The time of the next sweep, which works off part of the store's backlog.
     next_sweep: Option<Instant>,
     view: Arc<View>,
-    /// Rows were swept since the view was published, which only it keeps in memory.
+    /// Whether a sweep has removed rows from the store since the view was published. If so, only the published view
+    /// still keeps those rows in memory.
     has_swept: bool,
     dropped_messages: u64,
-    /// An input was handled since the last batch was closed.
+    /// Whether an input has been handled since the last batch was closed.
     open_batch: bool,
-    /// An input was handled since the timers last ran.
-    owes_timeouts: bool,
+    /// Whether an input has been handled since the timers last ran.
+    timers_deferred: bool,
 }
 
 impl Agent {
-    /// Starts an agent at `now` with what was on its disk ([`Recovered::default`] if it is new). Everything random in
-    /// it follows from `seed` and the configuration's entropy.
+    /// Starts an agent at `now` from the state recovered from its disk ([`Recovered::default`] for a new agent). All of
+    /// the agent's randomness derives from `seed` and the configuration's entropy.
     ///
     /// # Panics
-    /// If others could not take it into their pool ([`Config::check`]), or its keyring was not read by
+    /// Panics if the agent's gossip identity is invalid ([`Config::check`]), or if its keyring was not read by
     /// [`recover`](crate::recovery::recover).
     #[must_use]
     pub fn new(mut config: Config, seed: u64, mut recovered: Recovered, now: Instant) -> Self {
         if recovered.must_rejoin {
-            // It has lost its log, and must get it back from its cluster.
+            // The server has lost its log, so it must get the log from its cluster instead of bootstrapping a new one.
             config.bootstrap = None;
             config.gossip.bootstrap_expect = 0;
         }
         if !config.server {
-            // A client agent ignores the log of a previous run as a server.
+            // A client agent ignores any log left over from when it ran as a server.
             let (files, kept) = (recovered.files, recovered.kept);
             recovered = Recovered { files, kept, ..Recovered::default() };
         }
-        // The configuration cannot hold the protocol below what the disk needs.
+        // The configuration must not pin the protocol to a lower version than the data on disk requires.
         config.protocol = config.protocol.max(recovered.protocol());
         config.local.time_of_day_at = now;
         let mut rng = Rng::seeded_with_entropy(seed, config.gossip.encryption.entropy);
@@ -201,27 +203,30 @@ impl Agent {
             has_swept: false,
             dropped_messages: 0,
             open_batch: true,
-            owes_timeouts: false,
+            timers_deferred: false,
         };
-        // A restarted server answers stale reads from all that it knew to be committed.
+        // Apply the committed entries now. After a restart, stale reads must still reflect every entry that this server
+        // knew to be committed.
         agent.apply_committed();
         agent.access.restore(&mut agent.cx, &recovered.files);
         agent.membership.restore(&mut agent.cx, &recovered.files, seed);
         if agent.view.config().acl != agent.cx.config.acl {
-            // Other threads serve reads from this view before the first batch, and must use the stored tokens.
+            // Other threads serve reads from this view even before the first batch, so the view must already use the
+            // stored tokens.
             agent.view = Arc::new(agent.take_view());
         }
         agent
     }
 
-    /// Tells the agent that something happened. Nothing comes back: see [`poll_output`](Self::poll_output).
-    /// `now` never goes backwards.
+    /// Handles an input. Any resulting outputs are returned by [`poll_output`](Self::poll_output). If `now` is earlier
+    /// than in a previous call, the previous time is used, so the agent's time never goes backwards.
     pub fn handle_input(&mut self, now: Instant, input: Input) {
         let now = self.cx.now.max(now);
         self.cx.now = now;
         self.open_batch = true;
-        // Most inputs of a busy agent are of these kinds. For all of them in a batch, the timers run once.
-        self.owes_timeouts = match &input {
+        // Most inputs of a busy agent are client calls and forwarded calls. For these inputs, run the timers once per
+        // batch instead of once per input.
+        self.timers_deferred = match &input {
             Input::Message(envelope) => matches!(envelope.body, Body::Forward(_) | Body::ForwardReply { .. }),
             input => matches!(input, Input::Call { .. }),
         };
@@ -249,15 +254,16 @@ impl Agent {
             Input::Disconnected { to, unsent } => self.handle_disconnected(to, &unsent),
             Input::DiskSpace { is_available } => self.storage.handle_disk_space(is_available),
             Input::Backups(report) => self.membership.show_backups(&self.cx, report),
+            Input::ReadDone(outcome) => self.handle_read_done(outcome),
             Input::Timeout => {}
         }
         self.perform_actions();
-        if !self.owes_timeouts {
+        if !self.timers_deferred {
             self.handle_timeouts(now);
         }
     }
 
-    /// Runs all timers that are due, whatever the input was.
+    /// Runs all timers that are due, regardless of the kind of input.
     fn handle_timeouts(&mut self, now: Instant) {
         if self.raft.poll_timeout().is_some_and(|due| due <= now) {
             self.raft.handle_timeout(now);
@@ -275,17 +281,17 @@ impl Agent {
         self.poll_leadership();
         self.maybe_announce();
         if self.raft.is_leader() {
-            // Followers report their new addresses to the leader, which must notice its own.
+            // Followers report their new addresses to the leader, but the leader must detect its own address change.
             self.note_address(self.cx.config.id, self.cx.config.address, Some(self.cx.config.protocol));
         }
     }
 
-    /// Returns the next output. The first call after an input closes the batch. A batch may open another, which closes
-    /// only once all outputs of the first are taken, so that an observer sees each batch's outputs with the state that
-    /// they belong to.
+    /// Returns the next output. The first call after an input closes the batch. Closing a batch may open a new batch,
+    /// but the new batch stays open until all outputs of the first batch have been polled. The agent's state therefore
+    /// always matches the outputs that the driver is polling.
     pub fn poll_output(&mut self) -> Option<Output> {
         while !self.cx.has_outputs() && self.open_batch {
-            if std::mem::take(&mut self.owes_timeouts) {
+            if std::mem::take(&mut self.timers_deferred) {
                 self.handle_timeouts(self.cx.now);
             }
             self.open_batch = false;
@@ -299,10 +305,12 @@ impl Agent {
         self.cx.poll_output()
     }
 
-    /// Returns when to feed [`Input::Timeout`] if nothing else happens before; `None` for never.
+    /// Returns the time of the next timeout, or `None` if no timeout is pending. The driver must feed
+    /// [`Input::Timeout`] at that time, unless another input arrives first.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
-        // Spelled out: owners ask after every batch, and `flatten().min()` over an array costs ten times as much.
+        // This is unrolled because drivers call it after every batch, and `flatten().min()` over an array is ten times
+        // slower.
         let mut next = Instant::earlier(self.raft.poll_timeout(), self.calls.poll_timeout());
         next = Instant::earlier(next, self.membership.poll_timeout());
         next = Instant::earlier(next, self.storage.poll_timeout());
@@ -319,7 +327,7 @@ impl Agent {
         &self.view
     }
 
-    /// Returns the consensus machine, for checkers and statistics.
+    /// Returns the raft state machine, for checkers and statistics.
     #[must_use]
     pub const fn raft(&self) -> &Raft {
         &self.raft
@@ -331,33 +339,34 @@ impl Agent {
         &self.store
     }
 
-    /// Returns the time of day as this agent knows it, for checkers.
+    /// Returns the wall-clock time as this agent knows it, for checkers.
     #[must_use]
     pub fn time_of_day(&self, now: Instant) -> Option<Duration> {
         self.cx.config.time_of_day(now)
     }
 
-    /// Returns the numbers of blocked queries and of other open calls.
+    /// Returns the number of blocked queries and the number of other open calls.
     #[must_use]
     pub fn open_calls(&self) -> (usize, usize) {
         (self.calls.blocked_len(), self.calls.busy_len())
     }
 
-    /// Returns the operations that were completed since the last call, each with its start if it took time. The first call
-    /// starts the recording. After that, call it after every batch.
+    /// Returns the operations that have completed since the last call. Each operation has a start time, unless it
+    /// completed instantly. The agent starts recording operations at the first call. From then on, call this method
+    /// after every batch.
     pub fn drain_operations(&mut self) -> impl Iterator<Item = (Operation, Option<Instant>)> {
         self.calls.activity.drain()
     }
 
-    /// Returns whether something is under way that should come to its end before the agent stops: writes whose
-    /// callers wait to hear of them, and commands of others, whose end is to be told.
+    /// Returns whether the agent has work that should finish before it stops. This includes writes whose callers are
+    /// waiting for a reply, and remote execution jobs that have not reported their result.
     #[must_use]
     pub fn has_unfinished(&self) -> bool {
         self.calls.awaits_writes() || !self.services.runner.is_empty()
     }
 
-    /// Returns whether a restart would notice that the log lacks this write or an earlier one. That is so soon after
-    /// the write is durable: an owner that stops the agent waits for it, as long as it likes.
+    /// Returns whether recovery would detect the loss of this log write or of any earlier one. This becomes true
+    /// shortly after the write is durable. A driver may wait until then before it stops the agent.
     #[must_use]
     pub fn has_marked(&self, write: WriteSeq) -> bool {
         self.storage.has_marked(write)
@@ -373,32 +382,32 @@ impl Agent {
         }
     }
 
-    /// Calls [`shutdown_error`](Self::shutdown_error), under its released name.
+    /// An alias of [`shutdown_error`](Self::shutdown_error), kept for compatibility with released code.
     #[doc(hidden)]
     #[must_use]
     pub fn last_word(&self, id: CallId) -> Error {
         self.shutdown_error(id)
     }
 
-    /// Returns the gossip pool, for checkers and statistics.
+    /// Returns the LAN pool, for checkers and statistics.
     #[must_use]
     pub const fn gossip(&self) -> &Gossip {
         &self.membership.gossip
     }
 
-    /// Returns the WAN pool, for checkers and statistics; `None` if this agent is not in it.
+    /// Returns the WAN pool, or `None` if this agent is not in it. Meant for checkers and statistics.
     #[must_use]
     pub fn wan(&self) -> Option<&Gossip> {
         self.membership.wan()
     }
 
-    /// Returns the IDs by which this agent knows other datacenters, by name, for checkers and statistics: those that
-    /// outlive a restart.
+    /// Returns the name and persisted ID of each known remote datacenter. Meant for checkers and statistics.
     pub fn datacenter_ids(&self) -> impl Iterator<Item = (&str, Uuid)> {
         self.membership.datacenter_ids()
     }
 
-    /// Returns the servers of another datacenter to which calls from here go, for checkers and statistics.
+    /// Returns the servers that can receive this agent's calls for another datacenter. Meant for checkers and
+    /// statistics.
     #[must_use]
     pub fn servers_of(&self, datacenter: &str) -> Vec<PeerId> {
         self.membership.servers_of(datacenter)
@@ -410,19 +419,19 @@ impl Agent {
         &self.services.registrations
     }
 
-    /// Returns the commands that others have this agent run, for checkers and statistics.
+    /// Returns the runner of remote execution jobs, for checkers and statistics.
     #[must_use]
     pub const fn exec(&self) -> &Runner {
         &self.services.runner
     }
 
-    /// Returns the output of commands elsewhere that is collected here, for checkers and statistics.
+    /// Returns the collector of remote execution output, for checkers and statistics.
     #[must_use]
     pub const fn collector(&self) -> &Collector {
         &self.services.collector
     }
 
-    /// Returns the state of the consensus machine.
+    /// Returns the status of the raft state machine.
     #[must_use]
     pub fn raft_status(&self) -> Status {
         self.raft.status()

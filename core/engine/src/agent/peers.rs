@@ -1,4 +1,5 @@
-//! The observed addresses of servers, which may have moved since the log named them.
+//! Tracks the addresses from which other servers send their messages. A server may have moved since the raft
+//! configuration recorded its address.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -7,31 +8,32 @@ use crate::id::PeerId;
 use crate::protocol::Protocol;
 use crate::time::{Duration, Instant};
 
-/// The most candidates whose addresses are kept.
+/// The maximum number of candidates whose addresses are kept.
 const MAX_CANDIDATES: usize = 16;
 
 /// The last contact with a server.
 #[derive(Clone, Copy, Debug)]
 struct ObservedAddress {
     address: SocketAddr,
-    /// Its address among raft's members at that time.
+    /// The server's address in the raft configuration at the time of the contact.
     listed: Option<SocketAddr>,
     at: Instant,
-    /// The newest version of the protocol that it knew; `None` if others have told where it is.
+    /// The newest protocol version that the server supported at the time of the contact. It is `None` if this server
+    /// learned the address from a third server.
     knows: Option<Protocol>,
 }
 
-/// The servers that were heard.
+/// The observed addresses and protocol versions of other servers.
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     heard: BTreeMap<PeerId, ObservedAddress>,
-    /// The servers that have asked for a vote, the latest first.
+    /// The servers that have requested a vote, most recent first.
     candidates: VecDeque<(PeerId, SocketAddr)>,
 }
 
 impl Peers {
-    /// Records where a server is. `listed` is its address among raft's members. Returns whether it was elsewhere
-    /// before.
+    /// Records a server's observed address. `listed` is its address in the raft configuration. Returns whether the
+    /// observed address changed.
     pub(super) fn note(
         &mut self,
         now: Instant,
@@ -43,39 +45,43 @@ impl Peers {
         before.is_some_and(|before| before.address != address)
     }
 
-    /// Records where a candidate is. It may be a member by entries that this server lacks, and need its vote (thesis 4.1).
+    /// Records a candidate's address. The candidate may need this server's vote even if this server's log does not list
+    /// the candidate as a member yet (Raft thesis, section 4.1).
     pub(super) fn note_candidate(&mut self, id: PeerId, address: SocketAddr) {
         self.candidates.retain(|(other, _)| *other != id);
         self.candidates.push_front((id, address));
         self.candidates.truncate(MAX_CANDIDATES);
     }
 
-    /// Returns the address from which a server has asked for a vote.
+    /// Returns the address from which a server requested a vote.
     pub(super) fn candidate_address(&self, id: PeerId) -> Option<SocketAddr> {
         self.candidates.iter().find(|(other, _)| *other == id).map(|(_, address)| *address)
     }
 
-    /// Returns the address from which a server was heard since it got the one that raft's members have.
+    /// Returns a server's observed address. Returns `None` if the server's address in the raft configuration (`listed`)
+    /// has changed since the observation.
     pub(super) fn address(&self, id: PeerId, listed: Option<SocketAddr>) -> Option<SocketAddr> {
         self.heard.get(&id).filter(|heard| heard.listed == listed).map(|heard| heard.address)
     }
 
-    /// Returns the newest version of the protocol that a server knows, if it was heard for less than `lately`.
-    pub(super) fn knows(&self, now: Instant, lately: Duration, id: PeerId) -> Option<Protocol> {
-        self.heard.get(&id).filter(|heard| now.since(heard.at) < lately).and_then(|heard| heard.knows)
+    /// Returns the newest protocol version that a server supports. Returns `None` unless a message from that server
+    /// arrived within `window`.
+    pub(super) fn knows(&self, now: Instant, window: Duration, id: PeerId) -> Option<Protocol> {
+        self.heard.get(&id).filter(|heard| now.since(heard.at) < window).and_then(|heard| heard.knows)
     }
 
-    /// Returns another address from which a server was heard within `lately`. A server that has moved is silent at its
-    /// old address, so the one at `address` runs on a copy of its disk.
+    /// Returns a different address that the same server has sent from within `window`, if there is one. A server that
+    /// has moved stops sending from its old address. A conflict therefore means that the sender at `address` runs on a
+    /// copy of the server's disk.
     pub(super) fn conflicting_address(
         &self,
         now: Instant,
-        lately: Duration,
+        window: Duration,
         id: PeerId,
         address: SocketAddr,
     ) -> Option<SocketAddr> {
         let heard = self.heard.get(&id).filter(|heard| heard.address != address)?;
-        (now < heard.at + lately).then_some(heard.address)
+        (now < heard.at + window).then_some(heard.address)
     }
 }
 
@@ -84,17 +90,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_is_told_from_a_server_that_has_moved() {
+    fn clone_is_distinguished_from_a_moved_server() {
         let [old, new]: [SocketAddr; 2] = ["10.0.0.1:8300", "10.0.0.2:8300"].map(|address| address.parse().unwrap());
-        let (id, lately) = (PeerId::numbered(1), Duration::from_secs(1));
+        let (id, window) = (PeerId::numbered(1), Duration::from_secs(1));
         let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
         let mut peers = Peers::default();
         assert!(!peers.note(at(0), id, (old, Some(old)), Some(Protocol::V8)));
-        assert_eq!(peers.conflicting_address(at(0), lately, id, new), Some(old));
-        assert_eq!(peers.conflicting_address(at(1), lately, id, new), None);
+        assert_eq!(peers.conflicting_address(at(0), window, id, new), Some(old));
+        assert_eq!(peers.conflicting_address(at(1), window, id, new), None);
         assert!(peers.note(at(1), id, (new, Some(old)), Some(Protocol::V8)));
         assert_eq!(peers.address(id, Some(old)), Some(new));
         assert_eq!(peers.address(id, Some(new)), None, "what was heard before the members changed counts no more");
-        assert_eq!([at(1), at(2)].map(|now| peers.knows(now, lately, id)), [Some(Protocol::V8), None]);
+        assert_eq!([at(1), at(2)].map(|now| peers.knows(now, window, id)), [Some(Protocol::V8), None]);
     }
 }

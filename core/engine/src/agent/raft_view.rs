@@ -1,4 +1,4 @@
-//! The state of consensus as plain data, for machines that depend on it and must not change it.
+//! A read-only view of raft's state, for the state machines that depend on raft but must not change it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,13 +14,14 @@ pub(super) struct RaftView<'a> {
     pub(super) leader: Option<PeerId>,
     /// The latest configuration, committed or not.
     pub(super) members: &'a Arc<Configuration>,
-    /// The replication progress of each follower; `None` unless this server leads.
+    /// The replication progress of each follower, or `None` if this server is not the leader.
     pub(super) followers: Option<&'a BTreeMap<PeerId, Progress>>,
     pub(super) last_index: Index,
     pub(super) commit: Index,
     pub(super) durable: Index,
     pub(super) persisted_seq: WriteSeq,
-    /// Whether this server leads and has applied an entry of its own term, and so all that its predecessors committed.
+    /// Whether this server is the leader and has applied an entry of its own term. If so, the server has also applied
+    /// everything that earlier leaders committed.
     pub(super) is_caught_up: bool,
     /// Whether this server has never been part of a cluster.
     pub(super) is_blank: bool,
@@ -30,7 +31,8 @@ pub(super) struct RaftView<'a> {
 }
 
 impl<'a> RaftView<'a> {
-    /// Most callers need a few of the fields, and inlining spares them the others.
+    /// Creates a view of `raft`. This function is always inlined, so that the compiler can skip the fields that a
+    /// caller does not use.
     #[inline(always)]
     pub(super) fn of(raft: &'a Raft) -> Self {
         let status = raft.status();
@@ -45,7 +47,7 @@ impl<'a> RaftView<'a> {
             persisted_seq: raft.persisted_seq(),
             is_caught_up: raft.confirmed_round().is_some(),
             is_blank: raft.is_blank(),
-            is_disk_unhealthy: raft.is_hampered(),
+            is_disk_unhealthy: raft.is_unfit_to_lead(),
             now: raft.now(),
         }
     }
@@ -54,7 +56,7 @@ impl<'a> RaftView<'a> {
         self.followers.is_some()
     }
 
-    /// Returns the progress of a follower that has answered this leader within `timeout`.
+    /// Returns a follower's progress, or `None` unless the follower has responded to this leader within `timeout`.
     pub(super) fn responsive_follower(&self, id: PeerId, timeout: Duration) -> Option<&'a Progress> {
         self.followers?.get(&id).filter(|progress| self.now.since(progress.heard) < timeout)
     }

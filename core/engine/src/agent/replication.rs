@@ -1,4 +1,4 @@
-//! Raft and its surroundings: proposals that need room on the disk, snapshots, and messages to servers.
+//! Connects raft to the disk and the network: proposals and their disk space, snapshots, and messages to other servers.
 
 use std::net::SocketAddr;
 
@@ -18,14 +18,15 @@ use crate::raft::{
 use crate::recovery::needed;
 use crate::state::store::Command;
 
-/// The approximate size of a change of raft's members in the log.
+/// The approximate size of a membership change in the log.
 const CHANGE_BYTES: usize = 1024;
 
 impl Agent {
-    /// Claims room in the log for an entry of this size.
+    /// Claims disk space in the log for an entry of this size.
     ///
     /// # Errors
-    /// Fails if the disk is full, or the leader cannot commit. An entry would then only block those that follow it.
+    /// Fails if the disk is full or the leader cannot commit. In that state, a new entry would achieve nothing and
+    /// would block later entries.
     pub(super) fn claim_room(&mut self, size: usize) -> Result<(), Error> {
         match self.leadership.commit_failure() {
             Some(CommitFailure::NoSpace(_)) if self.raft.members().voter_count() == 1 => Err(Error::DiskFull),
@@ -34,8 +35,8 @@ impl Agent {
         }
     }
 
-    /// Proposes a command for which no call waits. Returns `None` if the log has no room, or this server does not
-    /// lead.
+    /// Proposes a command that has no waiting call. Returns `None` if the log has no space or this server is not the
+    /// leader.
     pub(super) fn propose_command(&mut self, command: &Command) -> Option<Position> {
         let stamped = self.leadership.is_stamping().then(|| self.stamp(command.clone(), None));
         let (bytes, _) = stamped.as_ref().unwrap_or(command).encode();
@@ -43,20 +44,20 @@ impl Agent {
         self.raft.propose(bytes)
     }
 
-    /// Proposes a change of raft's members.
+    /// Proposes a membership change.
     pub(super) fn change_members(&mut self, change: Change) -> Result<Position, ChangeError> {
         self.claim_room(CHANGE_BYTES).map_err(|_| ChangeError::TooSoon)?;
         self.raft.change_members(change)
     }
 
-    /// Writes raft's unstable entries, and sends its messages. Those that must wait for the disk stay inside raft.
+    /// Writes raft's unstable entries and sends its messages. Raft holds back the messages that must wait for the disk.
     pub(super) fn flush_raft(&mut self, unstable: Option<UnstableEntries>) {
         let entries =
             unstable.as_ref().map_or_else(Vec::new, |unstable| self.raft.log().from(unstable.first).cloned().collect());
         self.storage.write(&mut self.cx, self.raft.persisted_seq(), unstable, &entries);
         while let Some((to, message)) = self.raft.poll_message() {
             if matches!(message.kind, MessageKind::PreVote { .. })
-                && let Some(address) = self.address_only_gossip_knows(to)
+                && let Some(address) = self.gossip_only_address(to)
             {
                 self.cx.send_to(to, address, Body::Raft(message.clone()));
             }
@@ -65,16 +66,17 @@ impl Agent {
             }
         }
         if self.cx.config.server {
-            // After the write, which uses up reserved space.
+            // Reserve space after the write, because the write consumes reserved space.
             self.storage.reserve(&mut self.cx);
             let raft = RaftView::of(&self.raft);
             self.storage.mark_log(&mut self.cx, &raft);
             let is_unhealthy = self.storage.assess_disk(&self.cx, &raft);
-            self.raft.set_hampered(is_unhealthy);
+            self.raft.set_unfit_to_lead(is_unhealthy);
         }
     }
 
-    /// Receives, takes and sends pieces of snapshots, and compacts the log. All that is committed must be applied.
+    /// Receives, creates and sends snapshot chunks, and compacts the log. Call this only after all committed entries
+    /// have been applied.
     pub(super) fn poll_snapshots(&mut self) {
         let (cx, raft, snapshots) = (&mut self.cx, &mut self.raft, &mut self.storage.snapshots);
         for (leader, piece) in raft.take_pieces() {
@@ -100,7 +102,7 @@ impl Agent {
                 },
             }
         }
-        // A part in each batch: freeing a million entries at once would stall clients.
+        // Compact only part of the log in each batch, because freeing a million entries at once would stall clients.
         let options = &cx.config.snapshots;
         if let Some(position) = snapshots.compacting()
             && !raft.compact(position.index, options.trailing_entries, options.kept_bytes)
@@ -111,15 +113,16 @@ impl Agent {
         self.storage.maybe_delete_peers_file(cx, are_committed);
     }
 
-    /// Sends a message to a server. Returns the address if the message went to exactly one.
+    /// Sends a message to a server, and returns the destination address. Returns `None` if the message was not sent, or
+    /// was sent to two addresses.
     pub(super) fn send(&mut self, to: PeerId, body: Body) -> Option<SocketAddr> {
         let listed = self.raft.address(to);
         let heard = self.peers.address(to, listed);
         if let (Some(heard), Some(listed)) = (heard, listed)
             && heard != listed
         {
-            // The observed address may come from a late message or from a copy, so both get the message. Another agent
-            // at the listed address drops it, as it names another receiver.
+            // The observed address may come from a delayed message or from a clone, so send to both addresses. If a
+            // different agent is at the listed address, it drops the message because the receiver ID does not match.
             self.cx.send_to(to, listed, body.clone());
             self.cx.send_to(to, heard, body);
             return None;
@@ -137,11 +140,12 @@ impl Agent {
         Some(address)
     }
 
-    /// Returns a live server's address in the gossip pool, if [`Self::send`] does not use that address.
+    /// Returns a live server's address in the gossip pool, unless [`Self::send`] already uses that address.
     ///
-    /// Servers that all restart at new addresses have only the old ones in their logs. A pre-vote that is sent to this
-    /// address tells the receiver where the sender is, and the reply does the same in the other direction.
-    fn address_only_gossip_knows(&self, id: PeerId) -> Option<SocketAddr> {
+    /// If all servers restart at new addresses, their logs contain only the old addresses. Sending a pre-vote to the
+    /// gossip address solves this. The receiver learns the sender's new address from the pre-vote, and the sender
+    /// learns the receiver's new address from the reply.
+    fn gossip_only_address(&self, id: PeerId) -> Option<SocketAddr> {
         let listed = self.raft.address(id);
         let used = [listed, self.peers.address(id, listed)];
         ServerInfo::all(&self.membership.gossip, &self.cx.config.datacenter)
@@ -150,7 +154,7 @@ impl Agent {
             .filter(|address| !used.contains(&Some(*address)))
     }
 
-    /// Returns whether a server can decode a message. It may have returned with an earlier build.
+    /// Returns whether a server can decode a message. The server may have restarted with an older build.
     fn can_read(&self, to: PeerId, message: &Message) -> bool {
         let config = &self.cx.config;
         let knows = self.peers.knows(self.cx.now, config.raft.election_timeout, to).unwrap_or(config.protocol);
@@ -162,18 +166,19 @@ impl Agent {
             }
     }
 
-    /// Returns the health of the servers, if this one leads.
+    /// Returns the health of the servers, or `None` if this server is not the leader.
     #[must_use]
     pub fn server_health(&self) -> Option<Health> {
         let (raft, term_at) = (RaftView::of(&self.raft), |index| self.raft.log().term(index));
         self.leadership.health(&self.cx, &raft, &self.store, self.membership.view(), term_at)
     }
 
-    /// Returns the leader that this server knows.
+    /// Returns the current leader, if this server knows one.
     pub(super) fn known_leader(&self) -> Option<LeaderInfo> {
         let (id, listed) = self.raft.leader_address()?;
-        // A leader that has moved is listed at its old address until it commits the change. A client agent that learned
-        // that address from the only server would never reach it again.
+        // If the leader has moved, the raft configuration lists its old address until the change is committed. Report
+        // the current address instead. In a single-server cluster, a client agent that learned the old address would
+        // never reach the server again.
         let address = if id == self.cx.config.id { self.cx.config.address } else { listed };
         Some(LeaderInfo { id, address, term: self.raft.status().term })
     }

@@ -1,8 +1,9 @@
-//! One agent alone, driven by hand.
+//! Unit tests that drive a single agent directly, without the simulator.
 
-mod asking;
 mod machines;
+mod offloading;
 mod snapshots;
+mod txn_and_queries;
 mod watching;
 
 use bytes::Bytes;
@@ -13,33 +14,36 @@ use crate::api::{self, Call, Consistency, Error, ReadOptions, Reply, Response, k
 use crate::config::{self, Config, Limits};
 use crate::disk::wal;
 use crate::id::{CallId, Index, PeerId, Round, Term};
-use crate::io::{FileOp, Input, JobOutcome, Output};
+use crate::io::{BackgroundTask, FileOp, Input, JobOutcome, Output};
 use crate::peers::rpc::{Body, Envelope, Forward, ForwardOutcome};
 use crate::raft::{Configuration, Message, MessageKind};
 use crate::recovery::Recovered;
 use crate::time::{Duration, Instant};
 
-/// When something other than the gossip pool and what goes on beside it wants to be woken.
-fn next_but_pool(agent: &Agent) -> Option<Instant> {
+/// Returns the earliest timeout among raft, the open calls, storage and leadership. Gossip and the agent's services are
+/// ignored.
+fn next_timeout_without_gossip(agent: &Agent) -> Option<Instant> {
     let leadership = agent.leadership.poll_timeout(&super::RaftView::of(&agent.raft));
     let due = [agent.raft.poll_timeout(), agent.calls.poll_timeout(), agent.storage.poll_timeout(), leadership];
     due.into_iter().flatten().min()
 }
 
-/// A lone server with an obedient disk.
+/// A single-server cluster with a disk that completes every write immediately.
 struct Lone {
     agent: Agent,
     now: Instant,
     calls: u64,
     replies: Vec<(CallId, Reply)>,
-    /// Whether the disk has room for reservations.
+    /// Whether the disk has space for reservations.
     room: bool,
     written: usize,
+    /// The background tasks that the test has not run yet.
+    tasks: Vec<BackgroundTask>,
 }
 
 impl Lone {
     fn new() -> Self {
-        // What it sends and writes is what the test asks for.
+        // Disable anti-entropy, so that the server only sends and writes what the test requests.
         Self::with(config::Local { sync_interval: Duration::ZERO, ..config::Local::default() })
     }
 
@@ -56,7 +60,15 @@ impl Lone {
             ..Config::new(id, "n1", address)
         };
         let agent = Agent::new(config, 7, recovered, Instant::ZERO);
-        let mut lone = Self { agent, now: Instant::ZERO, calls: 0, replies: Vec::new(), room: true, written: 0 };
+        let mut lone = Self {
+            agent,
+            now: Instant::ZERO,
+            calls: 0,
+            replies: Vec::new(),
+            room: true,
+            written: 0,
+            tasks: Vec::new(),
+        };
         lone.input(Input::Timeout);
         lone
     }
@@ -68,6 +80,7 @@ impl Lone {
             while let Some(output) = self.agent.poll_output() {
                 match output {
                     Output::Reply { id, reply } => self.replies.push((id, reply)),
+                    Output::Background(task) => self.tasks.push(task),
                     Output::Persist(write) => {
                         self.written += write.ops.iter().filter(|op| matches!(op, FileOp::Write { .. })).count();
                         inputs.push(Input::Persisted(write.seq));
@@ -96,7 +109,7 @@ impl Lone {
         id
     }
 
-    /// Another agent asks, for itself or for a client.
+    /// Delivers a call that the agent `from` has forwarded.
     fn hear_call(&mut self, from: u64, request: impl Into<api::Request>) {
         self.calls += 1;
         let (id, term) = (CallId(self.calls), self.agent.raft_status().term);
@@ -146,7 +159,7 @@ fn value(reply: Option<Reply>) -> (Option<Bytes>, Index) {
 }
 
 #[test]
-fn server_that_lost_its_log_bootstraps_nothing() {
+fn server_that_lost_its_log_does_not_bootstrap() {
     let recovered = Recovered { must_rejoin: true, ..Recovered::default() };
     let mut lone = Lone::recovered(config::Local::default(), recovered);
     lone.wait_until(Instant::from_millis(60_000));
@@ -154,7 +167,7 @@ fn server_that_lost_its_log_bootstraps_nothing() {
 }
 
 #[test]
-fn the_mark_of_the_log_follows_each_write_and_rests_with_it() {
+fn log_mark_follows_each_write_and_stops_when_idle() {
     let mut lone = Lone::new();
     for n in 0..5 {
         lone.put("a", "1");
@@ -168,7 +181,7 @@ fn the_mark_of_the_log_follows_each_write_and_rests_with_it() {
 }
 
 #[test]
-fn a_lone_server_elects_itself_at_once_and_serves() {
+fn single_server_elects_itself_immediately_and_serves() {
     let mut lone = Lone::new();
     assert_eq!(lone.put("a", "1"), Some(Ok(Response::Done(true))));
     for consistency in [Consistency::Default, Consistency::Consistent, Consistency::Stale] {
@@ -181,7 +194,8 @@ fn a_lone_server_elects_itself_at_once_and_serves() {
     assert_eq!(lone.reply(id), Some(Ok(Response::Leader(Some("127.0.0.1:8300".parse().unwrap())))));
 }
 
-/// What a comparison has read leads to writes, though nothing else has come of the batch in which it was read.
+/// Anti-entropy first reads the catalog and then writes to it. The writes must follow without further input, even if
+/// the batch that did the reads produced no other work.
 #[test]
 fn internal_calls_advance_without_another_input() {
     let mut lone = Lone::with(config::Local::default());
@@ -194,7 +208,7 @@ fn internal_calls_advance_without_another_input() {
 }
 
 #[test]
-fn a_blocked_query_wakes_for_its_own_key_only() {
+fn blocked_query_wakes_only_for_its_key() {
     let mut lone = Lone::new();
     lone.put("a", "1");
     let first = lone.call(get("a", Index(0), Consistency::Default));
@@ -209,7 +223,7 @@ fn a_blocked_query_wakes_for_its_own_key_only() {
 }
 
 #[test]
-fn a_blocked_query_is_answered_as_it_is_when_its_time_is_over() {
+fn blocked_query_returns_the_current_result_at_its_timeout() {
     let mut lone = Lone::new();
     lone.put("a", "1");
     let first = lone.call(get("a", Index(0), Consistency::Default));
@@ -221,13 +235,13 @@ fn a_blocked_query_is_answered_as_it_is_when_its_time_is_over() {
     });
     lone.wait_until(lone.now + Duration::from_secs(16) - Duration::from_nanos(1));
     assert_eq!(lone.reply(id), None);
-    // Consul's jitter: up to a sixteenth more.
+    // As in Consul, jitter adds up to a sixteenth of the wait time.
     lone.wait_until(lone.now + Duration::from_secs(1) + Duration::from_nanos(1));
     assert_eq!(value(lone.reply(id)), (Some("1".into()), index));
 }
 
 #[test]
-fn a_hang_up_leaves_nothing_behind() {
+fn hangup_removes_the_blocked_query() {
     let mut lone = Lone::new();
     let id = lone.call(get("a", Index(1), Consistency::Default));
     assert_eq!(lone.agent.open_calls(), (1, 0));
@@ -235,13 +249,17 @@ fn a_hang_up_leaves_nothing_behind() {
     assert_eq!(lone.agent.open_calls(), (0, 0));
     lone.put("a", "1");
     assert_eq!(lone.reply(id), None);
-    // Until then, the mark of the log is renewed.
+    // Wait until the log mark has been written.
     lone.wait_until(lone.now + Duration::from_secs(1));
-    assert_eq!(next_but_pool(&lone.agent), Some(Instant::from_millis(60_000)), "the look at all members, and no more");
+    assert_eq!(
+        next_timeout_without_gossip(&lone.agent),
+        Some(Instant::from_millis(60_000)),
+        "the look at all members, and no more"
+    );
 }
 
 #[test]
-fn oversized_or_unroutable_calls_are_refused() {
+fn oversized_or_unroutable_calls_are_rejected() {
     let mut lone = Lone::new();
     let limit = 512 << 10;
     let write = |size: usize| kv::Request::Put {
@@ -260,7 +278,7 @@ fn oversized_or_unroutable_calls_are_refused() {
 }
 
 #[test]
-fn a_full_disk_refuses_writes_and_still_reads() {
+fn full_disk_rejects_writes_but_serves_reads() {
     let mut lone = Lone::new();
     lone.put("a", "1");
     lone.room = false;
@@ -283,7 +301,7 @@ fn a_full_disk_refuses_writes_and_still_reads() {
 }
 
 #[test]
-fn deletions_are_forgotten_when_nobody_can_wait_for_them_any_more() {
+fn tombstones_are_reaped_after_their_ttl() {
     let mut lone = Lone::new();
     lone.put("a", "1");
     let id = lone.call(kv::Request::Delete { key: "a".into(), cas: None });
@@ -294,15 +312,19 @@ fn deletions_are_forgotten_when_nobody_can_wait_for_them_any_more() {
     assert_eq!(lone.agent.store().tombstone_len(), 1);
     lone.wait_until(lone.now + Duration::from_secs(60));
     assert_eq!(lone.agent.store().tombstone_len(), 0);
-    // The index does not run backwards for it.
+    // Reaping the tombstone does not make the index go backwards.
     let gone = lone.call(get("a", Index(0), Consistency::Default));
     assert!(value(lone.reply(gone)).1 >= deleted_at);
-    assert_eq!(next_but_pool(&lone.agent), Some(Instant::from_millis(960_000)), "the look at all members, and no more");
+    assert_eq!(
+        next_timeout_without_gossip(&lone.agent),
+        Some(Instant::from_millis(960_000)),
+        "the look at all members, and no more"
+    );
 }
 
-/// What a peer's forwarded query may block for was drawn by that peer, which gives up soon after.
+/// The forwarding peer has already chosen the query's wait time, including jitter, and gives up soon after that time.
 #[test]
-fn a_peers_query_blocks_for_what_is_left_of_its_time_and_no_longer() {
+fn forwarded_query_blocks_only_for_its_remaining_wait() {
     for (wait, least, most) in [(Duration::from_secs(40), 40_000, 40_000), (Duration::ZERO, 0, 0)] {
         let mut lone = Lone::new();
         lone.put("a", "1");
@@ -316,9 +338,10 @@ fn a_peers_query_blocks_for_what_is_left_of_its_time_and_no_longer() {
     }
 }
 
-/// Without its check, a node would stay when its agent is gone before the pool has told of it.
+/// The first registration must include the `serfHealth` check. Otherwise a node would stay in the catalog if its agent
+/// died before gossip reported the agent.
 #[test]
-fn an_agents_first_registration_has_its_check() {
+fn first_registration_of_an_agent_includes_the_serf_check() {
     let mut lone = Lone::new();
     for (name, id) in [("agent", 2), ("outside", 3)] {
         let node = Node { name: name.into(), id: PeerId::numbered(id).0.to_string(), ..Node::default() };
@@ -333,7 +356,7 @@ fn an_agents_first_registration_has_its_check() {
     assert_eq!(checks("outside"), [[""; 2]; 0]);
 }
 
-/// One of three servers: the others are what the test says they are.
+/// One server of a three-server cluster. The test supplies the messages of the other two.
 struct OneOfThree {
     agent: Agent,
     now: Instant,
@@ -349,7 +372,7 @@ impl OneOfThree {
         server
     }
 
-    /// What happens in one batch.
+    /// Feeds a raft message without closing the batch.
     fn hear(&mut self, from: u64, term: u64, kind: MessageKind) {
         self.hear_body(from, Body::Raft(Message { term: Term(term), kind }));
     }
@@ -377,11 +400,11 @@ impl OneOfThree {
     }
 
     fn elapse_to_next(&mut self) {
-        self.now = next_but_pool(&self.agent).unwrap();
+        self.now = next_timeout_without_gossip(&self.agent).unwrap();
         self.agent.handle_input(self.now, Input::Timeout);
     }
 
-    /// Closes the batch; writes are durable at once. Returns to whom reads of keys are forwarded.
+    /// Closes the batch and confirms all writes immediately. Returns the servers to which key reads were forwarded.
     fn drain(&mut self) -> Vec<PeerId> {
         let mut forwarded = Vec::new();
         while let Some(output) = self.agent.poll_output() {
@@ -395,7 +418,7 @@ impl OneOfThree {
     }
 }
 
-/// Whether a client's read of a key is handed on. The agent asks for things of its own, too.
+/// Returns whether a message forwards a client's key read, as opposed to one of the agent's internal calls.
 fn is_forwarded_read(body: &Body) -> bool {
     matches!(body, Body::Forward(forward) if matches!(forward.call.request, api::Request::Kv(_)))
 }
@@ -419,7 +442,7 @@ fn call_survives_leadership_won_and_lost_in_one_batch() {
 }
 
 #[test]
-fn a_call_is_not_held_while_the_leader_is_heard_again() {
+fn held_call_is_forwarded_once_the_leader_is_heard_again() {
     let mut server = OneOfThree::new();
     server.hear(2, 2, heartbeat());
     server.drain();
@@ -433,7 +456,7 @@ fn a_call_is_not_held_while_the_leader_is_heard_again() {
 }
 
 #[test]
-fn a_query_that_nobody_answers_is_asked_again_every_few_seconds_however_long_that_lasts() {
+fn unanswered_query_is_resent_indefinitely_with_capped_backoff() {
     let mut server = OneOfThree::new();
     server.hear(2, 2, heartbeat());
     let call = Call::new(get("a", Index(9), Consistency::Default));
@@ -452,7 +475,7 @@ fn a_query_that_nobody_answers_is_asked_again_every_few_seconds_however_long_tha
 }
 
 #[test]
-fn a_query_that_has_blocked_for_long_has_the_full_time_to_find_the_next_leader() {
+fn long_blocked_query_gets_the_full_wait_for_the_next_leader() {
     let mut server = OneOfThree::new();
     server.hear(2, 2, heartbeat());
     let call = Call::new(get("a", Index(9), Consistency::Default));
@@ -481,10 +504,10 @@ fn a_query_that_has_blocked_for_long_has_the_full_time_to_find_the_next_leader()
     assert_eq!(server.drain(), [PeerId::numbered(3)], "it is not given up before");
 }
 
-/// Found by simulation: what an earlier life had acknowledged was missing from a read that arrived together with
-/// the confirmation that the new term's first entry is on disk.
+/// A read must see all writes that were acknowledged before a restart. This also holds if the read arrives just as the
+/// new term's first entry becomes durable, in the same batch. The simulator found this case.
 #[test]
-fn a_read_in_the_batch_that_opens_a_term_sees_what_earlier_terms_committed() {
+fn read_in_first_batch_of_a_term_sees_earlier_commits() {
     let mut lone = Lone::new();
     assert_eq!(lone.put("a", "1"), Some(Ok(Response::Done(true))));
     let entries: Vec<_> = lone.agent.raft().log().from(Index(1)).cloned().collect();
@@ -494,7 +517,8 @@ fn a_read_in_the_batch_that_opens_a_term_sees_what_earlier_terms_committed() {
     let config = Config::clone(&lone.agent.cx.config);
     lone.agent = Agent::new(config, 8, recovered, lone.now);
 
-    // Its vote becomes durable at once; the first entry of its term only together with a call.
+    // Confirm the write of the vote immediately. Delay the confirmation of the term's first entry, so that it arrives
+    // in the same batch as a call.
     let mut due = vec![Input::Timeout];
     while !lone.agent.raft().is_leader() {
         for input in std::mem::take(&mut due) {

@@ -1,26 +1,27 @@
-//! The recent activity of a datacenter, which each server records in memory for the web UI.
+//! The recent activity of a datacenter. Each server records this activity in memory for the web UI.
 
 use serde::{Deserialize, Serialize};
 
 use super::kv::Key;
 use crate::time::Duration;
 
-/// The answer to [`operator::Request::Activity`](super::operator::Request::Activity), without what the caller may not read.
-/// All times are by the answering server's clock, as durations since the Unix epoch.
+/// The response to [`operator::Request::Activity`](super::operator::Request::Activity), filtered by the caller's
+/// permissions. All times are durations since the Unix epoch, according to the responding server's clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Activity {
-    /// The time at which the server started to record; `None` if it does not know the time of day.
+    /// The time at which the server started recording, or `None` if the server does not know the wall-clock time.
     pub recorded_since: Option<Duration>,
-    /// Whether the caller may read every possible node and service, so that no failure can be hidden from the caller.
+    /// Whether the caller may read every possible node and service. If so, the caller sees every failing health
+    /// check.
     pub sees_all_health: bool,
-    /// The latest events, the newest first.
+    /// The most recent events, newest first.
     pub events: Vec<Event>,
-    /// The checks that are not passing, if the server saw them enter their status.
+    /// The checks that are not passing. A check is included only if the server observed its last status change.
     pub failing: Vec<FailingSince>,
 }
 
-/// The time at which a check entered its current status. A change of its output does not count.
+/// The time at which a check entered its current status. A change to the check's output alone does not reset this time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct FailingSince {
@@ -34,7 +35,7 @@ pub struct FailingSince {
     pub time: Duration,
 }
 
-/// One change in the datacenter. A field that does not apply to the kind is empty.
+/// One change in the datacenter. Fields that do not apply to the event's kind are empty.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Event {
@@ -42,9 +43,9 @@ pub struct Event {
     pub time: Duration,
     /// The kind of change.
     pub kind: Kind,
-    /// The node that changed, or that has the check or the session.
+    /// The node that changed, or the node that the check or session belongs to.
     pub node: String,
-    /// The service that has the check.
+    /// The service that the check belongs to.
     pub service: String,
     /// The key of the lock.
     pub key: Key,
@@ -64,15 +65,15 @@ pub enum Kind {
     MemberJoined,
     /// An agent stopped responding.
     MemberFailed,
-    /// A failed agent responds again.
+    /// A failed agent became reachable again.
     MemberRecovered,
     /// A node was removed from the catalog.
     NodeRemoved,
-    /// A check that was failing passes.
+    /// A failing check started to pass.
     CheckPassing,
-    /// A check has a warning, or the status `unknown`.
+    /// A check entered the status `warning` or `unknown`.
     CheckWarning,
-    /// A check is critical.
+    /// A check became critical.
     CheckCritical,
     /// A failing check was deregistered.
     CheckRemoved,
@@ -84,7 +85,7 @@ pub enum Kind {
     LockAcquired,
     /// A session released a lock.
     LockReleased,
-    /// A session that had acquired locks ended.
+    /// A session ended after it had acquired locks.
     SessionEnded,
     /// A remote execution job started.
     JobStarted,
@@ -92,7 +93,8 @@ pub enum Kind {
     JobEnded,
 }
 
-/// A group of kinds. A server keeps the same number of events for each, so that a busy lock cannot displace an election.
+/// A category of event kinds. A server keeps a fixed number of events per category, so that events from a busy lock
+/// cannot evict an election event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Subject {
@@ -109,7 +111,7 @@ pub enum Subject {
 }
 
 impl Kind {
-    /// Returns the group of this kind.
+    /// Returns the category of this kind.
     #[must_use]
     pub const fn subject(self) -> Subject {
         match self {

@@ -1,4 +1,4 @@
-//! Operations of one agent: its members, services, checks and configuration (`agent-http.txt`).
+//! Operations on a single agent: its gossip members, services, checks and configuration (see `agent-http.txt`).
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,45 +9,44 @@ use super::catalog::ServiceDetails;
 use crate::coordinate::Coordinate;
 use crate::time::Duration;
 
-/// An operation that only the agent that receives it can answer.
+/// An operation that the receiving agent handles itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     /// Returns the agent's configuration and state (`/v1/agent/self`).
     AgentInfo,
     /// Lists the members of a gossip pool as this agent sees them.
     Members {
-        /// Selects the pool of all datacenters' servers instead of this datacenter's.
+        /// Whether to list the WAN pool instead of the LAN pool.
         wan: bool,
     },
-    /// Contacts other agents to merge their pool with this one. The reply comes once each of them has answered or
-    /// failed.
+    /// Joins the gossip pool of other agents. The reply is sent once every attempt has succeeded or failed.
     Join {
         /// IP addresses or host names, each with or without a port.
         addresses: Vec<String>,
-        /// Selects the pool of all datacenters' servers instead of this datacenter's.
+        /// Whether to join the WAN pool instead of the LAN pool.
         wan: bool,
     },
-    /// Forces a failed member into the left state.
+    /// Forces a failed member into the `left` state.
     ForceLeave {
         /// The member's node name.
         node: String,
-        /// Whether to remove the member from the pool at once (`?prune`).
+        /// Whether to remove the member from the pool immediately (`?prune`).
         prune: bool,
     },
-    /// Leaves the pool for good. The reply comes once the leave intent has been broadcast; then the agent stops.
+    /// Leaves the pool permanently. The agent replies once the leave intent has been broadcast, and then stops.
     Leave,
     /// Lists the services that are registered with this agent.
     Services,
     /// Lists the checks that are registered with this agent.
     Checks,
-    /// Registers a service with its checks, replacing an older one with the same ID.
+    /// Registers a service and its checks, replacing any service with the same ID.
     RegisterService(Box<ServiceDefinition>),
-    /// Deregisters a service with its checks.
+    /// Deregisters a service and its checks.
     DeregisterService {
         /// The service's ID.
         id: String,
     },
-    /// Registers a check, replacing an older one with the same ID.
+    /// Registers a check, replacing any check with the same ID.
     RegisterCheck(Box<CheckDefinition>),
     /// Deregisters a check.
     DeregisterCheck {
@@ -58,84 +57,89 @@ pub enum Request {
     UpdateCheck {
         /// The check's ID.
         id: String,
-        /// `passing`, `warning` or `critical`.
+        /// The new status: `passing`, `warning` or `critical`.
         status: String,
-        /// Output for people, truncated to 4 KiB.
+        /// Human-readable output, truncated to 4 KiB.
         output: String,
     },
-    /// Starts or ends maintenance of a service.
+    /// Enables or disables maintenance mode for a service.
     ServiceMaintenance {
         /// The service's ID.
         id: String,
-        /// Whether to start maintenance.
+        /// Whether to enable maintenance mode.
         enable: bool,
-        /// A reason for people; if empty, a default.
+        /// A human-readable reason. If it is empty, a default is used.
         reason: String,
     },
-    /// Starts or ends maintenance of the whole node.
+    /// Enables or disables maintenance mode for the whole node.
     NodeMaintenance {
-        /// Whether to start maintenance.
+        /// Whether to enable maintenance mode.
         enable: bool,
-        /// A reason for people; if empty, a default.
+        /// A human-readable reason. If it is empty, a default is used.
         reason: String,
     },
-    /// Transfers leadership to another server if this one leads, so that nobody has to notice that it is gone. There is no
-    /// such call over HTTP: the owner makes it before it stops the agent. The reply comes once another server leads.
-    /// Commands of remote execution are terminated, and no more are accepted.
+    /// Prepares the agent for shutdown. The driver sends this request, which is not available over HTTP.
+    ///
+    /// A leader transfers its leadership, so that the cluster does not have to wait for an election timeout. The agent
+    /// replies once another server has become the leader. The agent also terminates running remote execution commands
+    /// and rejects new ones.
     StepDown,
-    /// Replaces what the configuration files defined before with what they define now. There is no such call over HTTP:
-    /// the owner makes it when it reloads the files.
+    /// Replaces the services and checks that the configuration files define. The driver sends this request on a reload.
+    /// The request is not available over HTTP.
     Redefine(Box<Definitions>),
-    /// Tells which log level the owner uses, for [`Settings::log_level`]. There is no such call over HTTP.
+    /// Informs the agent of the driver's log level, which the agent shows as [`Settings::log_level`]. Not available
+    /// over HTTP.
     SetLogLevel(String),
-    /// Gives the agent another token.
+    /// Sets one of the agent's own ACL tokens.
     SetToken {
-        /// The token's purpose.
+        /// The token to set.
         which: super::acl::AgentToken,
-        /// The secret; empty for none.
+        /// The token's secret. An empty secret clears the token.
         secret: String,
     },
-    /// Registers a service, and deregisters those of its checks that the definition does not have.
+    /// Registers a service. Also deregisters the service's existing checks if the new definition omits them.
     ReplaceService(Box<ServiceDefinition>),
-    /// Reads one service, with its checks and those of the node.
+    /// Reads one service, with its own checks and the node's checks.
     Service {
         /// The ID of the service.
         id: String,
-        /// A [`content_hash`](super::catalog::Service::content_hash): the call blocks while the service has it.
+        /// The [`content_hash`](super::catalog::Service::content_hash) that the client already knows. The call blocks
+        /// as long as the service has this hash.
         known: String,
-        /// The longest time for which it blocks, if not the default.
+        /// The maximum time to block, or `None` for the default.
         wait: Option<Duration>,
     },
-    /// Reads all services of one name in the same way.
+    /// Reads all services with the given name, each with its own checks and the node's checks.
     ServicesNamed(String),
-    /// Applies the settings that a reload may change, besides [`Redefine`](Self::Redefine) and the log level. There is no
-    /// such call over HTTP. The reply is `Done(false)` if a stored token takes precedence over one that has changed.
+    /// Applies the reloadable settings, except for the log level and the definitions in [`Redefine`](Self::Redefine).
+    /// The reply is `Done(false)` if a changed token had no effect because a stored token takes precedence. Not
+    /// available over HTTP.
     Reconfigure(Box<Reloadable>),
-    /// Checks that the token may obtain a certificate for this node name. There is no such call over HTTP: see
-    /// [`auto_encrypt`](crate::auto_encrypt).
+    /// Checks that the caller's token may obtain an [`auto_encrypt`](crate::auto_encrypt) certificate for the given
+    /// node name. Not available over HTTP.
     AuthorizeCertificate(String),
 }
 
-/// The settings of the core that a reload may change.
+/// The engine settings that a reload can change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Reloadable {
-    /// The agent's tokens in the configuration. Only those that differ from the previous configuration take effect, so a
-    /// reload keeps a token that was set through the API.
+    /// The agent's tokens from the configuration. A token takes effect only if it differs from its previously
+    /// configured value. A reload therefore keeps a token that was set through the API.
     pub tokens: Vec<(super::acl::AgentToken, String)>,
     /// The node's metadata.
     pub node_meta: BTreeMap<String, String>,
-    /// The named commands of remote execution.
+    /// The named commands that remote execution may run.
     #[serde(skip)]
     pub exec_commands: super::exec::Commands,
     /// The DNS recursors, for [`Settings::dns_recursors`].
     pub dns_recursors: Vec<String>,
-    /// The limits on the rate of requests.
+    /// The request rate limits.
     pub rate_limits: super::rate_limit::RateLimits,
 }
 
 impl Request {
-    /// Returns whether the request changes nothing.
+    /// Returns whether the request is read-only.
     #[must_use]
     pub const fn is_read(&self) -> bool {
         matches!(
@@ -156,121 +160,125 @@ impl Request {
 pub struct Definitions {
     /// Services with their checks.
     pub services: Vec<ServiceDefinition>,
-    /// Checks that belong to no service definition.
+    /// The checks that are defined outside a service definition.
     pub checks: Vec<CheckDefinition>,
 }
 
-/// The definition of a service in a request or a file, not yet validated.
+/// An unvalidated service definition from a request or a configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServiceDefinition {
-    /// The ID, unique on the agent; if empty, the name.
+    /// The ID, which is unique on the agent. If it is empty, the name is used.
     pub id: String,
-    /// The service's name; required.
+    /// The service's name, which is required.
     pub name: String,
-    /// Tags; `None` is shown as `null`.
+    /// The service's tags. `None` is rendered as `null`.
     pub tags: Option<Vec<String>>,
-    /// The service's address; if empty, the node's.
+    /// The service's address. If it is empty, the node's address is used.
     pub address: String,
-    /// The port; any number is accepted.
+    /// The service's port. Any number is accepted.
     pub port: i64,
-    /// Whether other writers may change the tags in the catalog for good.
+    /// Whether other clients may override this service's tags in the catalog. If so, the agent preserves their changes.
     pub enable_tag_override: bool,
-    /// Metadata from users.
+    /// User-defined metadata.
     pub meta: BTreeMap<String, String>,
-    /// The checks of `Checks`, then that of `Check`. Those that define nothing are ignored.
+    /// The checks from the `Checks` field, followed by the check from the `Check` field. Empty definitions are ignored.
     pub checks: Vec<CheckDefinition>,
-    /// The token that registers the service in the catalog; if empty, the agent's own.
+    /// The token used to register the service in the catalog. If it is empty, the agent's token is used.
     pub token: String,
-    /// Weights and tagged addresses; `None` for equal weights and no such addresses.
+    /// The weights and tagged addresses. `None` means equal weights and no tagged addresses.
     pub details: Option<Box<ServiceDetails>>,
 }
 
-/// The definition of a check in a request or a file, not yet validated. The fields that are set decide the type of
-/// check.
+/// An unvalidated check definition from a request or a configuration file. The fields that are set determine the type
+/// of check.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckDefinition {
-    /// The ID, unique on the agent; if empty, the name.
+    /// The ID, which is unique on the agent. If it is empty, the name is used.
     pub id: String,
-    /// A name for people.
+    /// A human-readable name.
     pub name: String,
-    /// Notes for people.
+    /// Human-readable notes.
     pub notes: String,
-    /// The ID of the agent's service that the check belongs to; empty for a check of the node.
+    /// The ID of the local service that the check belongs to. It is empty for a node check.
     pub service_id: String,
-    /// The initial status; if empty, `critical`.
+    /// The initial status. If it is empty, the check starts as `critical`.
     pub status: String,
-    /// A shell command to run every `interval`.
+    /// A shell command to run at each `interval`.
     pub script: String,
-    /// A program with its arguments to run every `interval`.
+    /// A program and its arguments, to run at each `interval`.
     pub args: Vec<String>,
-    /// A URL to request every `interval`.
+    /// A URL to request at each `interval`.
     pub http: String,
-    /// The HTTP method; if empty, GET.
+    /// The HTTP method. If it is empty, GET is used.
     pub method: String,
     /// Headers of the HTTP request.
     pub header: BTreeMap<String, Vec<String>>,
     /// The body of the HTTP request.
     pub body: String,
-    /// Whether to accept any certificate.
+    /// Whether to skip TLS certificate verification.
     pub tls_skip_verify: bool,
-    /// A host and port to connect to every `interval`.
+    /// A host and port to connect to at each `interval`.
     pub tcp: String,
     /// The container in which `script` or `args` run.
     pub docker_container_id: String,
-    /// The shell to use in the container; if empty, `/bin/sh`.
+    /// The shell to use in the container. If it is empty, `/bin/sh` is used.
     pub shell: String,
     /// The time between two runs.
     pub interval: Duration,
-    /// The timeout of one run; zero for a default.
+    /// The timeout of one run. Zero selects the default.
     pub timeout: Duration,
     /// How long a reported status stays valid, for a TTL check.
     pub ttl: Duration,
-    /// How long the check must be critical before its service is deregistered; zero for never.
+    /// How long the check must stay critical before its service is deregistered. Zero disables deregistration.
     pub deregister_critical_service_after: Duration,
-    /// The token that registers the check in the catalog; if empty, the agent's own.
+    /// The token used to register the check in the catalog. If it is empty, the agent's token is used.
     pub token: String,
-    /// Kinds that format version 1 has no place for.
+    /// The fields for newer check types. Version 1 of the encoding cannot represent these fields.
     #[serde(skip)]
     pub later: LaterKinds,
 }
 
-/// Kinds of checks that Consul has had since its releases 0.8 and later. The state files of checks hold them beside the
-/// rest of a definition.
+/// The fields of the newer check types, which Consul added in release 0.8 or later. A check's state file stores these
+/// fields separately from the rest of the definition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LaterKinds {
-    /// The ID of a service on the same node, whose health the check has.
+    /// The ID of the aliased service. An alias check mirrors the health of this service, which must be on the same
+    /// node.
     pub alias_service: String,
-    /// The node whose health the check has; empty for this one.
+    /// The aliased node. An alias check mirrors the health of this node. An empty string means the local node.
     pub alias_node: String,
-    /// Host and port of a gRPC server to ask every `interval`, and the name of its service behind a slash.
+    /// The gRPC server to query every `interval`, as `host:port` or `host:port/service`.
     pub grpc: String,
-    /// Whether to connect to it by TLS.
+    /// Whether the gRPC check uses TLS.
     pub grpc_use_tls: bool,
 }
 
-/// Options of checks that Consul has had since its releases 0.8 and later, besides [`LaterKinds`]. The default changes nothing.
+/// The check options that Consul added in release 0.8 or later, other than those in [`LaterKinds`]. The default values
+/// have no effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CheckOptions {
-    /// The name that the certificate of the server must have; empty for that of its address.
+    /// The name to verify in the server's certificate. If it is empty, the host from the address is used.
     pub tls_server_name: String,
-    /// Whether the server behind `tcp` has to complete a TLS handshake.
+    /// Whether a TCP check must also complete a TLS handshake.
     pub tcp_use_tls: bool,
-    /// Whether a redirect counts as the answer to `http`, and is not followed.
+    /// Whether an HTTP check treats a redirect as the final response instead of following it.
     pub disable_redirects: bool,
-    /// The number of bytes to keep of the output, if that is less than usual; zero for the usual number.
+    /// The maximum number of output bytes to keep. This option can only lower the default limit. Zero selects the
+    /// default.
     pub output_max_size: u64,
-    /// For a check that is run: the number of successes in a row before it passes again. None and one mean the same, here and below.
+    /// The number of consecutive successes before a periodic check becomes passing again. A value of 0 is equivalent
+    /// to 1.
     pub success_before_passing: u64,
-    /// The number of failures in a row before it is a warning; zero for no warning before it is critical.
+    /// The number of consecutive failures before the check becomes `warning`. Zero skips the warning status.
     pub failures_before_warning: u64,
-    /// The number of failures in a row before it is critical.
+    /// The number of consecutive failures before the check becomes `critical`. A value of 0 is equivalent to 1.
     pub failures_before_critical: u64,
     /// The address to which a UDP check sends a datagram.
     pub udp: String,
-    /// The address of a server that is to answer a ping of HTTP/2.
+    /// The address to which an HTTP/2 ping is sent.
     pub h2ping: String,
-    /// Whether that server is asked without TLS.
+    /// Whether the HTTP/2 ping is sent without TLS.
     pub h2ping_without_tls: bool,
 }
 
@@ -285,10 +293,11 @@ const SUCCESS_BEFORE_PASSING: &str = ":success-before-passing";
 const FAILURES_BEFORE_WARNING: &str = ":failures-before-warning";
 const FAILURES_BEFORE_CRITICAL: &str = ":failures-before-critical";
 
-/// A definition has its options as pseudo-headers, which are told from all header fields by their colon. So messages and state
-/// files have a place for them, and a build that does not know them fails the check rather than run another one.
+/// A check definition stores its options as pseudo-headers, whose names start with a colon. The options therefore fit
+/// into the existing formats of messages and state files. If a build of Lictor does not know an option, the check fails
+/// instead of running with different behavior.
 impl CheckDefinition {
-    /// Returns the options.
+    /// Returns the options that are stored in the pseudo-headers.
     #[must_use]
     pub fn options(&self) -> CheckOptions {
         let text = |name: &str| self.header.get(name).and_then(|values| values.first()).cloned().unwrap_or_default();
@@ -307,7 +316,7 @@ impl CheckDefinition {
         }
     }
 
-    /// Sets the options.
+    /// Stores the options as pseudo-headers.
     pub fn set_options(&mut self, options: &CheckOptions) {
         let number = |number: u64| if number > 0 { number.to_string() } else { String::new() };
         let flag = |is_set: bool| if is_set { "true".to_owned() } else { String::new() };
@@ -330,31 +339,31 @@ impl CheckDefinition {
         }
     }
 
-    /// Returns the header fields of the HTTP request, without the options.
+    /// Returns the headers of the HTTP request, excluding the pseudo-headers that store options.
     pub fn header_fields(&self) -> impl Iterator<Item = (&String, &Vec<String>)> {
         self.header.iter().filter(|(name, _)| !name.starts_with(':'))
     }
 }
 
-/// The answer to [`Request::AgentInfo`].
+/// The response to [`Request::AgentInfo`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AgentInfo {
     /// The agent's configuration.
     pub config: Settings,
-    /// The agent as a member of its pool.
+    /// The agent's own entry in its gossip pool.
     pub member: Member,
     /// The agent's network coordinate.
     pub coordinate: Coordinate,
-    /// Operating statistics by subject, for human eyes: `raft` → `term` → `"3"`.
+    /// Human-readable statistics, grouped by subsystem. For example, `raft` → `term` → `"3"`.
     pub stats: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 /// The part of the configuration that `/v1/agent/self` shows, including settings that the engine does not use.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Settings {
-    /// Whether the agent may elect itself while it is alone.
+    /// Whether the agent may elect itself leader of a single-server cluster.
     pub bootstrap: bool,
-    /// The number of servers to wait for before the first election; 0 if not used.
+    /// The number of servers to wait for before the first election, or 0 if unused.
     pub bootstrap_expect: u32,
     /// Whether the agent takes part in Raft.
     pub server: bool,
@@ -368,7 +377,7 @@ pub struct Settings {
     pub node_id: String,
     /// The node's metadata.
     pub node_meta: BTreeMap<String, String>,
-    /// The data directory; empty if there is none.
+    /// The data directory, or an empty string if there is none.
     pub data_dir: String,
     /// DNS recursors.
     pub dns_recursors: Vec<String>,
@@ -376,33 +385,33 @@ pub struct Settings {
     pub domain: String,
     /// The lowest level that is logged.
     pub log_level: String,
-    /// The address that serves clients.
+    /// The bind address for client requests.
     pub client_addr: String,
-    /// The address that serves peers.
+    /// The bind address for cluster traffic.
     pub bind_addr: String,
-    /// The address that peers are told.
+    /// The address that is advertised to other agents.
     pub advertise_addr: String,
-    /// Ports by their key in `/v1/agent/self`, such as `HTTP` → 8500. A disabled port is -1.
+    /// The port numbers, keyed by their names in `/v1/agent/self`, such as `HTTP` → 8500. A disabled port is -1.
     pub ports: BTreeMap<String, i32>,
-    /// Whether SIGTERM leaves the cluster.
+    /// Whether SIGTERM makes the agent leave the cluster.
     pub leave_on_term: bool,
     /// Whether SIGINT stops the agent without leaving the cluster.
     pub skip_leave_on_int: bool,
-    /// Raft timing in multiples of the fastest setting; see [`crate::raft::Options::with_multiplier`].
+    /// The multiplier for raft's timeouts (see [`crate::raft::Options::with_multiplier`]).
     pub raft_multiplier: u32,
-    /// The file that holds the process ID; empty if there is none.
+    /// The path of the PID file, or an empty string if there is none.
     pub pid_file: String,
-    /// The datacenter whose servers store the tokens; empty without access control.
+    /// The datacenter whose servers store the ACL tokens. It is empty if access control is disabled.
     pub acl_datacenter: String,
-    /// The policy where no rule matches: `allow` or `deny`.
+    /// The policy that applies when no rule matches: `allow` or `deny`.
     pub acl_default_policy: String,
-    /// The policy while a token cannot be resolved: `allow`, `deny` or `extend-cache`.
+    /// The policy that applies while a token cannot be resolved: `allow`, `deny` or `extend-cache`.
     pub acl_down_policy: String,
     /// Whether rules for agents, nodes and sessions are enforced.
     pub acl_enforce_version_8: bool,
-    /// The agents that are joined at the start.
+    /// The agents to join at startup.
     pub start_join: Vec<String>,
-    /// Whether an agent that has left joins the pool of its previous run again.
+    /// Whether an agent that has left rejoins its previous pool when it restarts.
     pub rejoin_after_leave: bool,
     /// The version of the program.
     pub version: String,
@@ -419,7 +428,7 @@ pub struct Member {
     pub address: IpAddr,
     /// The member's port in the gossip pool.
     pub port: u16,
-    /// The tags that the member gossips: role, dc, port, vsn …
+    /// The tags that the member gossips, such as `role`, `dc`, `port` and `vsn`.
     pub tags: BTreeMap<String, String>,
     /// The member's state.
     pub status: MemberStatus,
@@ -428,13 +437,13 @@ pub struct Member {
 /// Serf's member states, with their numbers in the API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberStatus {
-    /// Unknown.
+    /// The state is unknown.
     None = 0,
     /// The member answers probes.
     Alive = 1,
-    /// The member has announced that it leaves.
+    /// The member has announced that it is leaving.
     Leaving = 2,
-    /// The member left on purpose, or was forced to after it failed.
+    /// The member left gracefully, or it failed and was then forced to leave.
     Left = 3,
     /// The member does not answer probes.
     Failed = 4,

@@ -7,28 +7,30 @@ use serde::{Deserialize, Serialize};
 use super::{Response, catalog, health, prepared};
 use crate::time::Duration;
 
-/// A read that the receiving agent answers from a copy, also while no server is reachable.
+/// A read that the receiving agent serves from its cache. The read works even while no server is reachable.
 ///
-/// The reply is [`Response::Cached`]. If the agent cannot cache the read, the reply is that of the inner request.
+/// The reply is [`Response::Cached`]. If the agent cannot cache the read, it returns the inner request's reply
+/// directly.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Request {
-    /// The read itself. Its consistency mode is ignored: any server may supply the copy.
+    /// The inner read. Its consistency mode is ignored, because any server may supply the cached result.
     pub request: super::Request,
-    /// The limits on the age of the copy.
+    /// The limits on the age of the cached result.
     pub freshness: Freshness,
-    /// The datacenter that the call named. The agent moves it here, because the call itself is never forwarded.
+    /// The target datacenter of the call. The agent moves this value from the call into this field, because the call
+    /// itself is never forwarded.
     pub(crate) datacenter: Option<String>,
 }
 
 impl Request {
-    /// Returns a cached read that accepts a copy of any age.
+    /// Creates a cached read that accepts a result of any age.
     #[must_use]
     pub fn new(request: impl Into<super::Request>) -> Self {
         Self { request: request.into(), freshness: Freshness::default(), datacenter: None }
     }
 
-    /// Returns this read with limits on the age of the copy.
+    /// Sets the limits on the age of the cached result.
     #[must_use]
     pub fn with_freshness(self, freshness: Freshness) -> Self {
         Self { freshness, ..self }
@@ -41,14 +43,14 @@ impl From<Request> for super::Request {
     }
 }
 
-/// The limits on the age of a copy, from the header `Cache-Control`.
+/// The limits on the age of a cached result, from the `Cache-Control` header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Freshness {
-    /// The age from which on the servers are asked again; `None` for no limit.
+    /// The maximum age of the cached result, or `None` for no limit. An older result is fetched from the servers again.
     pub max_age: Option<Duration>,
-    /// The age up to which an older result of a prepared query is still returned if the servers fail. Copies of services and their
-    /// health are returned at any age then, as in Consul.
+    /// The maximum age of a stale result that the agent may return if the servers fail. As in Consul, this limit
+    /// applies to prepared queries but not to service and health results.
     pub stale_if_error: Duration,
 }
 
@@ -58,21 +60,21 @@ pub struct Freshness {
 pub struct Answer {
     /// The response to the inner request.
     pub response: Arc<Response>,
-    /// The time since the copy was last known to be current; `None` if the servers were asked for this very call.
+    /// The time since the cached result was last known to be current. `None` if the result was fetched for this call.
     pub age: Option<Duration>,
 }
 
-/// The way in which the agent keeps a copy up to date.
+/// How the agent keeps a cached result up to date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refresh {
-    /// A blocking query follows the changes.
+    /// A blocking query watches for changes.
     Watch,
-    /// The request cannot block, and is repeated at intervals.
+    /// The request does not support blocking, so the agent repeats it periodically.
     Poll,
 }
 
 impl Refresh {
-    /// Returns how the copy for a request is refreshed; `None` if the request is not cached.
+    /// Returns how the cached result of `request` is refreshed, or `None` if the request cannot be cached.
     pub(crate) const fn of(request: &super::Request) -> Option<Self> {
         use super::Request::{Catalog, Health, Prepared, Refined};
         match request {
@@ -85,7 +87,7 @@ impl Refresh {
     }
 }
 
-/// Returns whether agents cache the answers to a request.
+/// Returns whether the result of `request` can be cached.
 #[must_use]
 pub const fn applies_to(request: &super::Request) -> bool {
     Refresh::of(request).is_some()

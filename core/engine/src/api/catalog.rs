@@ -1,4 +1,5 @@
-//! The catalog of nodes, services and checks of a datacenter, and its operations (`http-api.txt`, "Catalog").
+//! The catalog and its operations (`http-api.txt`, "Catalog"). The catalog holds a datacenter's nodes, services and
+//! checks.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -20,17 +21,17 @@ pub type Meta = BTreeMap<String, String>;
 pub struct Node {
     /// The name, unique in the datacenter.
     pub name: String,
-    /// The stable ID of the node's agent; empty if the registration had none.
+    /// The stable ID of the node's agent. It is empty if the registration had no ID.
     pub id: String,
-    /// The address as it was registered; agents register their IP address.
+    /// The registered address. Agents register their IP address.
     pub address: String,
-    /// Further addresses by their type (`lan`, `wan`); `None` is shown as `null`.
+    /// Additional addresses, keyed by type (`lan`, `wan`). `None` is rendered as `null`.
     pub tagged_addresses: Option<Meta>,
-    /// Metadata from users.
+    /// User-defined metadata.
     pub meta: Meta,
     /// The index at which the node was created.
     pub create_index: Index,
-    /// The index at which the node last changed; a new service on it counts.
+    /// The index at which the node last changed. Adding a service to the node counts as a change.
     pub modify_index: Index,
 }
 
@@ -43,32 +44,33 @@ pub struct Service {
     pub id: String,
     /// The name of the service.
     pub name: String,
-    /// Tags; `None` is shown as `null` or as `[]`, depending on the endpoint.
+    /// The instance's tags. `None` is rendered as `null` or `[]`, depending on the endpoint.
     pub tags: Option<Vec<String>>,
-    /// The instance's address; if empty, the node's.
+    /// The instance's address. If it is empty, the node's address applies.
     pub address: String,
-    /// The port; any number is accepted.
+    /// The instance's port. Any number is accepted.
     pub port: i64,
-    /// Whether other writers may change the tags for good; see `agent-http.txt`.
+    /// Whether other clients may override this service's tags in the catalog. If so, the agent preserves their changes
+    /// (see `agent-http.txt`).
     pub enable_tag_override: bool,
-    /// Metadata from users.
+    /// User-defined metadata.
     pub meta: Meta,
     /// The index at which the instance was created.
     pub create_index: Index,
     /// The index at which the instance last changed.
     pub modify_index: Index,
-    /// Weights and tagged addresses; `None` for equal weights and no such addresses.
+    /// The weights and tagged addresses. `None` means equal weights and no tagged addresses.
     pub details: Option<Box<ServiceDetails>>,
 }
 
 impl Service {
-    /// Returns the weights in DNS answers.
+    /// Returns the instance's weights for DNS responses.
     #[must_use]
     pub fn weights(&self) -> Weights {
         self.details.as_ref().map(|details| details.weights).unwrap_or_default()
     }
 
-    /// Returns the service that every server has, at its port for other servers.
+    /// Returns a server's instance of the built-in `consul` service. Other servers reach this server at `port`.
     #[must_use]
     pub fn of_server(node: &str, port: u16) -> Self {
         Self {
@@ -89,92 +91,97 @@ pub struct Check {
     pub node: String,
     /// The ID, unique on the node.
     pub id: String,
-    /// A name for people.
+    /// A human-readable name.
     pub name: String,
-    /// The status, such as [`PASSING`](crate::api::health::PASSING); any text is accepted.
+    /// The status, such as [`PASSING`](crate::api::health::PASSING). Any string is accepted.
     pub status: String,
-    /// Notes for people.
+    /// Human-readable notes.
     pub notes: String,
     /// The output of the last run.
     pub output: String,
-    /// The ID of the service that the check belongs to; empty for a check of the node.
+    /// The ID of the service that the check belongs to. It is empty for a node check.
     pub service_id: String,
-    /// The name of that service.
+    /// The name of the service that the check belongs to.
     pub service_name: String,
-    /// What an external monitor runs for the check. The cluster itself only keeps it.
+    /// The probe that an external monitor runs for this check. The cluster stores the probe but does not run it.
     pub definition: Option<Box<HealthCheckDefinition>>,
     /// The index at which the check was created.
     pub create_index: Index,
     /// The index at which the check last changed.
     pub modify_index: Index,
-    /// Consul's name for the way in which it gets its status, such as `ttl`; empty if that is not known.
+    /// Consul's name for the type of check, such as `ttl`. It is empty if the type is unknown.
     pub kind: String,
-    /// The tags of its service. They are not stored: a list of checks has them as they are when it is read.
+    /// The tags of the check's service. The tags are not stored with the check. They are filled in when a list of
+    /// checks is read.
     pub service_tags: Vec<String>,
 }
 
-/// The probe behind a check of a node that runs no agent. An external monitor (consul-esm) reads it from the catalog.
+/// The definition of a probe for a node that has no agent. An external monitor, such as consul-esm, reads the
+/// definition from the catalog.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthCheckDefinition {
-    /// The URL to request; empty for none.
+    /// The URL to request, or an empty string if this is not an HTTP check.
     pub http: String,
-    /// The server name to expect in the certificate; empty for that of the URL.
+    /// The name to verify in the server's certificate. If it is empty, the URL's host is used.
     pub tls_server_name: String,
-    /// Whether any certificate is accepted.
+    /// Whether to skip TLS certificate verification.
     pub tls_skip_verify: bool,
-    /// Header fields of the request.
+    /// The headers of the HTTP request.
     pub header: BTreeMap<String, Vec<String>>,
-    /// The method of the request; empty for GET.
+    /// The HTTP method. If it is empty, GET is used.
     pub method: String,
     /// The body of the request.
     pub body: String,
-    /// The address to connect to; empty for none.
+    /// The address to connect to, or an empty string if this is not a TCP check.
     pub tcp: String,
-    /// The time between two probes; zero if unset.
+    /// The interval between probes, or zero if unset.
     pub interval: Duration,
-    /// The time for one probe; zero if unset.
+    /// The timeout of one probe, or zero if unset.
     pub timeout: Duration,
-    /// How long the check may be critical before its service is deregistered; zero for ever.
+    /// How long the check may stay critical before its service is deregistered. Zero disables deregistration.
     pub deregister_critical_service_after: Duration,
-    /// The address and service of a gRPC health check; empty for none.
+    /// The address and service to query, or an empty string if this is not a gRPC check.
     pub grpc: String,
     /// Whether the gRPC check uses TLS.
     pub grpc_use_tls: bool,
 }
 
-/// A registration of a node, with an optional service and checks. Applying it changes what exists and differs, and
-/// leaves all other services and checks alone. Indexes in it are ignored.
+/// A request to register a node, optionally with a service and checks. It creates or updates these records, and leaves
+/// the node's other services and checks unchanged. The index fields in the records are ignored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registration {
     /// The node. Name and address are required.
     pub node: Node,
-    /// A service on the node. Its `node` is ignored, and an empty ID stands for the name.
+    /// A service on the node. Its `node` field is ignored, and an empty ID defaults to the name.
     pub service: Option<Service>,
-    /// Checks. An empty `node` stands for the registered one, an empty ID for the name, an empty status for `critical`.
+    /// The checks to register. In each check, an empty `node` defaults to the registered node, an empty ID defaults to
+    /// the check's name, and an empty status defaults to `critical`.
     pub checks: Vec<Check>,
 }
 
-/// A deregistration: of the service if one is named, else of the check if one is named, else of the node with
-/// everything on it.
+/// A request to remove a record from the catalog. If `service_id` is set, the request removes that service. Otherwise,
+/// if `check_id` is set, it removes that check. If neither is set, it removes the node with all its services and
+/// checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deregistration {
-    /// The node's name; required.
+    /// The node's name, which is required.
     pub node: String,
-    /// The ID of a service on the node, removed with its checks; empty for none.
+    /// The ID of the service to remove along with its checks, or an empty string.
     pub service_id: String,
-    /// The ID of a check on the node; empty for none.
+    /// The ID of the check to remove, or an empty string.
     pub check_id: String,
 }
 
-/// The value of [`Filter::near`] that stands for the agent that receives the request.
+/// The value of [`Filter::near`] that refers to the receiving agent.
 pub const THIS_AGENT: &str = "_agent";
 
-/// A filter and an order for lists.
+/// The filter and sort order of a list request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Filter {
-    /// `?near=`: the node, or [`THIS_AGENT`], to sort by distance from, as far as coordinates are known.
+    /// Sorts the results by distance from the named node (`?near=`). The name may be [`THIS_AGENT`]. Sorting applies
+    /// only where coordinates are known.
     pub near: Option<String>,
-    /// `?node-meta=key:value`: metadata that a node must have, all of it.
+    /// Selects the nodes that have all of these metadata pairs (`?node-meta=key:value`).
     pub node_meta: Meta,
 }
 
@@ -185,48 +192,48 @@ pub enum Request {
     Register(Box<Registration>),
     /// Deregisters a node, service or check.
     Deregister(Deregistration),
-    /// Lists the names of all datacenters that the agent knows, the nearest first.
+    /// Lists the names of all datacenters that the agent knows, nearest first.
     Datacenters,
     /// Lists all nodes.
     Nodes {
-        /// Filter and order.
+        /// The filter and sort order.
         filter: Filter,
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
     /// Lists the names of all services, each with the tags of all its instances.
     Services {
-        /// Metadata that the nodes of the instances must have, all of it.
+        /// Selects an instance only if its node has all of these metadata pairs.
         node_meta: Meta,
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
     /// Lists the instances of a service with their nodes.
     Service {
         /// The service's name.
         name: String,
-        /// `?tag=`: a tag that the instances must have, compared without regard to case.
+        /// Selects the instances that have this tag, ignoring case (`?tag=`).
         tag: Option<String>,
-        /// Filter and order.
+        /// The filter and sort order.
         filter: Filter,
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
     /// Reads a node with its services.
     Node {
         /// The node's name.
         name: String,
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
-    /// Lists the instances with an address of their own that is this one, with their nodes. Never blocks.
+    /// Lists the instances whose service address is `address`, together with their nodes. This request never blocks.
     At {
-        /// The address.
+        /// The service address to look up.
         address: IpAddr,
-        /// The consistency.
+        /// The consistency mode.
         read: ReadOptions,
     },
-    /// Registers as [`Register`](Self::Register) does, but leaves the node as it is if it exists.
+    /// Like [`Register`](Self::Register), but leaves the node's record unchanged if the node already exists.
     RegisterKeepingNode(Box<Registration>),
 }
 
@@ -244,12 +251,13 @@ pub struct Instance {
 pub struct NodeServices {
     /// The node itself.
     pub node: Arc<Node>,
-    /// The services on the node, by ID.
+    /// The services on the node, sorted by ID.
     pub services: Vec<Arc<Service>>,
 }
 
 impl Check {
-    /// Returns Consul's name for the type of the check. For a check that an external program runs, its definition determines the type.
+    /// Returns Consul's name for the type of the check. If an external program runs the check, the type is derived from
+    /// the check's definition.
     #[must_use]
     pub fn type_name(&self) -> &str {
         match self.definition.as_deref().filter(|_| self.kind.is_empty()) {
@@ -260,7 +268,8 @@ impl Check {
         }
     }
 
-    /// Returns the tags of the check's service. A check that is returned together with its `service` does not repeat them.
+    /// Returns the tags of the check's service. If `service` is given, its tags are used. This is needed because a
+    /// check omits the tags when a response also contains its service.
     #[must_use]
     pub fn tags_of_service<'a>(&'a self, service: Option<&'a Service>) -> &'a [String] {
         let tags = service.filter(|_| !self.service_id.is_empty()).and_then(|service| service.tags.as_deref());

@@ -8,14 +8,14 @@ use crate::coordinate::Coordinate;
 /// An operation on coordinates.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Request {
-    /// Lists the servers of each datacenter as the WAN pool knows them.
+    /// Lists the coordinates of each datacenter's servers, according to the WAN pool.
     Datacenters,
-    /// Lists the nodes of the datacenter whose coordinates are known.
+    /// Lists the datacenter's nodes that have a known coordinate.
     Nodes {
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
-    /// Updates the coordinate of an agent. There is no such call over HTTP.
+    /// Updates an agent's coordinate. Not available over HTTP.
     Update(NodeCoordinate),
 }
 

@@ -1,4 +1,5 @@
-//! User events (`http-api.txt`, "Event"). Any client can fire one; gossip delivers it to every agent at most once.
+//! User events (see "Event" in `http-api.txt`). Any client can fire an event, and gossip delivers it to each agent at
+//! most once.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -14,58 +15,64 @@ pub struct Event {
     pub id: Uuid,
     /// The name. Names that begin with `_` are reserved for the system.
     pub name: String,
-    /// The payload; an empty one is shown as `null`.
+    /// The payload. An empty payload is rendered as `null`.
     pub payload: Bytes,
-    /// A regular expression that the name of a target node must match; empty for all nodes.
+    /// A regular expression that selects the target nodes by name. An empty filter matches all nodes.
     pub node_filter: String,
-    /// A regular expression that the name of a service on a target node must match; empty for all nodes.
+    /// A regular expression for service names. A node is a target only if one of its services matches. An empty filter
+    /// matches all nodes.
     pub service_filter: String,
-    /// A regular expression that a tag of such a service must match; empty for all services.
+    /// A regular expression for tags. A service that matches the service filter must also have a matching tag. An empty
+    /// filter matches all services.
     pub tag_filter: String,
-    /// The Lamport time at which the event was fired; 0 in the reply to the client that fires it.
+    /// The Lamport time at which the event was fired. The response to a fire request reports this time as 0.
     pub time: LamportTime,
 }
 
-/// An operation on the user events of the agent that receives it.
+/// An operation on the receiving agent's user events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     /// Fires an event. Its `id` and `time` are ignored.
     Fire(Event),
-    /// Lists the latest events that this agent has received, the newest last.
+    /// Lists the most recent events that this agent has received, oldest first.
     List {
-        /// `?name=`: the name of the events to list; empty for all.
+        /// Selects the events with this name (`?name=`). An empty name selects all events.
         name: String,
-        /// `?node=`, as in newer Consul: the node filter that the events must have, compared as text; empty for all.
+        /// Selects the events whose node filter is exactly this string (`?node=`, as in newer Consul). An empty string
+        /// selects all events.
         node_filter: String,
-        /// `?service=`: the service filter that the events must have; empty for all.
+        /// Selects the events with this service filter (`?service=`). An empty string selects all events.
         service_filter: String,
-        /// `?tag=`: the tag filter that the events must have; empty for all.
+        /// Selects the events with this tag filter (`?tag=`). An empty string selects all events.
         tag_filter: String,
-        /// `?index=`: blocks while the newest event of the list has this index; 0 does not block.
+        /// The index of the newest event that the client has seen (`?index=`). The request blocks as long as that event
+        /// is the newest in the list. An index of 0 does not block.
         index: u64,
-        /// `?wait=`: how long to block, within the limits of every blocking query.
+        /// The maximum time to block (`?wait=`), subject to the usual limits of blocking queries.
         wait: Option<Duration>,
     },
 }
 
-/// The answer to [`Request::List`].
+/// The response to [`Request::List`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventList {
-    /// The index of the newest event in the list, to be given back as `?index=`. It implies no order.
+    /// The index of the newest event in the list. The client passes this value as `?index=`. Event indexes are not
+    /// ordered.
     pub index: u64,
-    /// The events, the newest last.
+    /// The events, oldest first.
     pub events: Vec<Event>,
 }
 
 impl EventList {
-    /// Keeps the `wanted` events. The index becomes that of the newest one that is left, or 1 if none is.
+    /// Keeps only the events that match `wanted`. Sets the index to that of the newest remaining event, or to 1 if none
+    /// remain.
     pub(crate) fn retain(&mut self, wanted: impl FnMut(&Event) -> bool) {
         self.events.retain(wanted);
         self.index = self.events.last().map_or(1, |newest| index_of(newest.id));
     }
 }
 
-/// Returns the index of an event: the two halves of its ID, combined by XOR. Never 0.
+/// Returns an event's index, which is the XOR of the two halves of its ID. The index is never 0.
 #[must_use]
 pub fn index_of(id: Uuid) -> u64 {
     let (high, low) = id.as_u64_pair();

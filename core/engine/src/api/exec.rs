@@ -1,6 +1,7 @@
-//! The output of remote execution jobs, collected on one agent for the client that coordinates the job.
+//! Requests for collecting the output of a remote execution job. One agent collects the output on behalf of the client
+//! that coordinates the job.
 //!
-//! Whoever may read a job's keys may read its output: each request names the prefix of these keys.
+//! Each request names the prefix of the job's keys. A token that may read those keys may also read the job's output.
 
 mod commands;
 
@@ -21,22 +22,22 @@ use crate::time::Duration;
 /// An operation on the collected output of a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// Starts to collect the output of a job on this agent, as far as other agents send it. Idempotent.
+    /// Makes this agent start collecting the job output that other agents send. The request is idempotent.
     Open {
         /// The prefix of the job's keys.
         prefix: String,
         /// The session that locks the job's keys.
         session: SessionId,
     },
-    /// Returns the output that the client does not have yet; blocks while there is none.
+    /// Returns the output that the client has not yet received. Blocks while there is no new output.
     Collect {
         /// The prefix of the job's keys.
         prefix: String,
         /// The session that locks the job's keys.
         session: SessionId,
-        /// What the client already has, by node name. Nodes without output are left out.
+        /// The client's progress, by node name. Nodes without output are omitted.
         progress: BTreeMap<String, Progress>,
-        /// How long to block; if absent, as long as a blocking query may.
+        /// The maximum time to block. If it is `None`, the maximum wait time of blocking queries applies.
         wait: Option<Duration>,
     },
     /// Stops collecting the output of a job.
@@ -66,34 +67,35 @@ impl Request {
     }
 }
 
-/// The client's progress in the output of one node.
+/// How much of one node's output the client has received and processed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
-    /// The number of the first piece that the client has not processed. The command may write more only as this number
-    /// grows.
+    /// The sequence number of the first chunk that the client has not processed. This number provides backpressure: the
+    /// command can write more output only after the number has increased.
     pub taken: u32,
-    /// The number of the first piece that the client has not received. Earlier pieces are not sent again.
+    /// The sequence number of the first chunk that the client has not received. Earlier chunks are not sent again.
     pub have: u32,
 }
 
 /// The collector of a job's output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inbox {
-    /// The collector's ID, known only to those who may read the job.
+    /// The collector's ID. Only callers that may read the job learn this ID.
     pub id: Uuid,
     /// The agent that collects the output.
     pub peer: PeerId,
-    /// The address at which other agents reach it.
+    /// The address at which other agents reach the collecting agent.
     pub address: SocketAddr,
 }
 
-/// A piece of a command's output.
+/// A chunk of a command's output.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Piece {
     /// The name of the node that the command runs on.
     pub node: String,
-    /// The piece's number among all pieces of the command, including those in the store.
+    /// The chunk's sequence number. The numbering covers all of the command's chunks, including those written to the
+    /// store.
     pub number: u32,
-    /// The output; empty if the piece only shows that the command still runs.
+    /// The output bytes. An empty chunk is a heartbeat, which shows that the command is still running.
     pub output: Bytes,
 }

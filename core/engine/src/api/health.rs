@@ -1,4 +1,4 @@
-//! Health checks (`http-api.txt`, "Health").
+//! Queries for health checks, and the standard check statuses (see "Health" in `http-api.txt`).
 
 use std::sync::Arc;
 
@@ -9,78 +9,79 @@ use super::catalog::{Check, Filter, Node, Service};
 
 /// The status of a check that succeeded.
 pub const PASSING: &str = "passing";
-/// The status of a check that found a problem short of a failure.
+/// The status of a check that found a problem but did not fail.
 pub const WARNING: &str = "warning";
 /// The status of a check that failed.
 pub const CRITICAL: &str = "critical";
 /// The status of a check without a result.
 pub const UNKNOWN: &str = "unknown";
 
-/// The value that stands for all states in [`Request::State`].
+/// The value that matches all states in [`Request::State`].
 pub const ANY: &str = "any";
 
-/// The ID of the check that shows whether gossip finds a node's agent alive. Only the leader registers it.
+/// The ID of the `serfHealth` check. This check shows whether gossip considers a node's agent alive. Only the leader
+/// registers it.
 pub const SERF_CHECK_ID: &str = "serfHealth";
-/// The name of that check.
+/// The name of the `serfHealth` check.
 pub const SERF_CHECK_NAME: &str = "Serf Health Status";
-/// The output of that check while the agent answers.
+/// The output of the `serfHealth` check while the agent is reachable.
 pub const SERF_ALIVE: &str = "Agent alive and reachable";
-/// The output of that check once the agent has failed.
+/// The output of the `serfHealth` check after the agent has failed.
 pub const SERF_FAILED: &str = "Agent not live or unreachable";
 
-/// The service that every server is an instance of.
+/// The name of the built-in service that every server provides.
 pub const SERVER_SERVICE: &str = "consul";
 
-/// A query of checks.
+/// A query for health checks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     /// Lists the checks of a node.
     Node {
         /// The node's name.
         name: String,
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
     /// Lists the checks of all instances of a service.
     Checks {
         /// The service's name.
         service: String,
-        /// Filter and order.
+        /// The filter and sort order.
         filter: Filter,
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
-    /// Lists the instances of a service with their nodes and the checks of both.
+    /// Lists the instances of a service, each with its node, its own checks and the node's checks.
     Service {
         /// The service's name.
         name: String,
-        /// `?tag=`: a tag that the instances must have, compared without regard to case.
+        /// Selects the instances that have this tag, ignoring case (`?tag=`).
         tag: Option<String>,
-        /// `?passing`: whether to list only instances whose checks, and whose node's checks, all pass.
+        /// Whether to list an instance only if all its service checks and node checks pass (`?passing`).
         passing: bool,
-        /// Filter and order.
+        /// The filter and sort order.
         filter: Filter,
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
-    /// Lists the checks in a state, or in [`ANY`].
+    /// Lists the checks that are in the given state.
     State {
-        /// The state.
+        /// The state to match, or `any` for all states.
         state: String,
-        /// Filter and order.
+        /// The filter and sort order.
         filter: Filter,
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
 }
 
-/// An instance of a service with its node and the checks of both.
+/// A service instance with its node, its own checks and the node's checks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Instance {
     /// The node of the instance.
     pub node: Arc<Node>,
     /// The instance itself.
     pub service: Arc<Service>,
-    /// The checks of the node and of the instance, by ID.
+    /// The checks of the node and of the instance, sorted by ID.
     pub checks: Vec<Arc<Check>>,
 }

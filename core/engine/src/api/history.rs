@@ -1,6 +1,7 @@
 //! Key history: earlier versions of the keys under chosen prefixes, reads at an earlier index, and rollback.
 //!
-//! Reads of history never block. All indexes are those that clients see elsewhere, such as `ModifyIndex` and `X-Consul-Index`.
+//! History reads never block. This module uses the same indexes that clients see elsewhere, such as in `ModifyIndex`
+//! and `X-Consul-Index`.
 
 use std::sync::Arc;
 
@@ -13,35 +14,37 @@ pub use crate::error::Problem;
 use crate::id::Index;
 use crate::time::Duration;
 
-/// The largest number of prefixes with history.
+/// The maximum number of prefixes that can have history enabled.
 pub const MAX_PREFIXES: usize = 64;
 
-/// The largest number of items in one page.
+/// The maximum number of items in one page.
 pub const MAX_PAGE_ITEMS: usize = 10_000;
 
-/// The size of keys and values at which a page ends. A page always has room for one item.
+/// The maximum total size of the keys and values in one page, in bytes. A page can always hold at least one item.
 pub const MAX_PAGE_BYTES: usize = 8 << 20;
 
-/// The largest number of keys that one rollback changes.
+/// The maximum number of keys that one rollback can change.
 pub const MAX_ROLLBACK_KEYS: usize = 10_000;
 
-/// The largest size of the keys and values that one rollback writes.
+/// The maximum total size of the keys and values that one rollback can write, in bytes.
 pub const MAX_ROLLBACK_BYTES: usize = 32 << 20;
 
 /// An operation on key history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Request {
-    /// Lists the prefixes with history. The response is [`Answer::Prefixes`].
+    /// Lists the prefixes that have history enabled. The response is [`Answer::Prefixes`].
     Prefixes {
-        /// The consistency.
+        /// The consistency mode.
         read: ReadOptions,
     },
-    /// Enables history for a prefix, or replaces the settings of a prefix that has history. The response is `Done(true)`.
+    /// Enables history for a prefix. If the prefix already has history, replaces its settings. The response is
+    /// `Done(true)`.
     Enable {
-        /// A string prefix; empty for all keys. It must not overlap another prefix with history.
+        /// The key prefix, or an empty prefix for all keys. It must not overlap another prefix that has history
+        /// enabled.
         prefix: Key,
-        /// The bounds of the history.
+        /// The retention limits.
         settings: Settings,
     },
     /// Disables history for a prefix and discards its versions. The response is `Done(false)` if the prefix had no history.
@@ -49,61 +52,64 @@ pub enum Request {
         /// The prefix, exactly as it was enabled.
         prefix: Key,
     },
-    /// Lists versions, newest first, and by key within one index. The response is [`Answer::Versions`].
+    /// Lists versions, newest first. Versions with the same index are sorted by key. The response is
+    /// [`Answer::Versions`].
     Versions {
-        /// The keys. The list for a prefix omits the keys about which history retains nothing.
+        /// The keys whose versions are listed. If the scope is a prefix, keys without retained history are omitted.
         scope: Scope,
-        /// The part of the list.
+        /// The page to return.
         page: Page,
-        /// The consistency.
+        /// The consistency mode.
         read: ReadOptions,
     },
     /// Reads entries as they were at an index. The response is [`Answer::Entries`].
     At {
-        /// The keys.
+        /// The keys to read.
         scope: Scope,
-        /// The index. A change at this index is included.
+        /// The index to read at. A change at this index is included.
         index: Index,
-        /// The part of the list.
+        /// The page to return.
         page: Page,
-        /// The consistency.
+        /// The consistency mode.
         read: ReadOptions,
     },
-    /// Lists the keys whose existence, value or flags differ between two indexes. The response is [`Answer::Diff`].
+    /// Lists the keys that differ between two indexes. A key differs if it was created or deleted, or if its value or
+    /// flags are different. The response is [`Answer::Diff`].
     Diff {
-        /// The keys.
+        /// The keys to compare.
         scope: Scope,
         /// The index of [`Difference::before`].
         from: Index,
-        /// The index of [`Difference::after`]; `None` for the current index.
+        /// The index of [`Difference::after`], or `None` for the current index.
         to: Option<Index>,
-        /// The part of the list.
+        /// The page to return.
         page: Page,
-        /// The consistency.
+        /// The consistency mode.
         read: ReadOptions,
     },
-    /// Restores the values and flags that keys had at an index, and deletes the keys that did not exist then, in one atomic write.
-    /// The response is [`Answer::Rollback`].
+    /// Atomically restores keys to the values and flags that they had at an index. Keys that did not exist at that
+    /// index are deleted. The response is [`Answer::Rollback`].
     Rollback {
-        /// The keys.
+        /// The keys to roll back.
         scope: Scope,
-        /// The index to return to.
+        /// The index to roll back to.
         to: Index,
-        /// The condition that no key in the scope has changed after this index, which must exist. 0 requires that no key in the scope exists.
+        /// An optional check-and-set index. The rollback applies only if no key in the scope has changed after this
+        /// index. The index must already exist. A value of 0 means that the scope must contain no keys.
         cas: Option<Index>,
     },
-    /// Discards the earlier versions of keys. The response is `Done(false)` if `cas` does not hold.
+    /// Discards the earlier versions of keys. The response is `Done(false)` if the `cas` condition is not met.
     Purge {
-        /// The keys.
+        /// The keys to purge.
         scope: Scope,
         /// Whether the same write also deletes the keys.
         delete: bool,
-        /// The modify index that a single key must have, if the key exists.
+        /// An optional check-and-set index for purging a single key. If the key exists, it must have this modify index.
         cas: Option<Index>,
     },
 }
 
-/// Returns the [`Kind`] of a request, by shared or by mutable reference.
+/// Returns the [`Kind`] of a request. This is a macro so that it works with both shared and mutable references.
 macro_rules! kind_of {
     ($request:expr) => {
         match $request {
@@ -116,7 +122,7 @@ macro_rules! kind_of {
 }
 
 impl Request {
-    /// Returns the key or prefix that the request names; empty if it names none.
+    /// Returns the key or prefix that the request names, or an empty slice if it names none.
     #[must_use]
     pub fn name(&self) -> &[u8] {
         match self {
@@ -125,7 +131,7 @@ impl Request {
         }
     }
 
-    /// Returns the keys that the request reads or changes; `None` if it is about the prefixes with history.
+    /// Returns the keys that the request reads or changes, or `None` if the request lists or configures prefixes.
     #[must_use]
     pub const fn scope(&self) -> Option<&Scope> {
         match self {
@@ -143,13 +149,13 @@ impl Request {
         matches!((self.kind(), self.scope()), (Kind::Read(..), Some(Scope::Prefix(_))))
     }
 
-    /// Checks the parts of the request that do not depend on the store. `key_bytes` is the longest allowed key.
+    /// Validates the parts of the request that do not depend on the store. `key_bytes` is the maximum key length.
     pub(crate) fn validate(&self, key_bytes: usize) -> Result<(), Error> {
         match self {
             _ if self.name().len() > key_bytes => Err(Error::KeyTooLarge { limit: key_bytes }),
             Self::Enable { settings, .. } => settings.validate(),
             Self::Purge { scope: Scope::Prefix(_), cas: Some(_), .. } => {
-                Err(Problem::Invalid.error("cas applies to the purge of one key: remove cas or recurse"))
+                Err(Problem::Invalid.error("cas can be used only when purging a single key: remove cas or recurse"))
             }
             _ => Ok(()),
         }
@@ -170,7 +176,7 @@ impl From<Request> for super::Request {
     }
 }
 
-/// The keys that a request is about.
+/// The keys that a request applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Scope {
@@ -207,15 +213,17 @@ impl std::fmt::Display for Scope {
     }
 }
 
-/// The bounds of the history of one prefix. The oldest versions are discarded when any bound is exceeded.
+/// The retention limits for the history of one prefix. The oldest versions are discarded when any limit is exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Settings {
-    /// The number of versions for each key, including the current version. From 2 to 1,000; the default is 20.
+    /// The maximum number of versions per key, including the current version. The range is 2 to 1,000, and the default
+    /// is 20.
     pub max_versions: u32,
-    /// How long a version is kept after it was replaced. From 1 second to 10 years; the default is 30 days.
+    /// How long a version is kept after it was replaced. The range is 1 second to 10 years, and the default is 30 days.
     pub max_age: Duration,
-    /// The size of all earlier versions under the prefix. From 1 KiB to 1 GiB; the default is 64 MiB.
+    /// The maximum total size of all earlier versions under the prefix. The range is 1 KiB to 1 GiB, and the default is
+    /// 64 MiB.
     pub max_bytes: u64,
 }
 
@@ -226,10 +234,10 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Checks that each bound is within its range.
+    /// Checks that each limit is within its allowed range.
     ///
     /// # Errors
-    /// Returns an error that names the first bound outside its range.
+    /// Returns an error that names the first limit that is out of range.
     pub fn validate(&self) -> Result<(), Error> {
         let ages = Duration::from_secs(1)..=Duration::from_secs(3650 * 86_400);
         let text = if !(2..=1000).contains(&self.max_versions) {
@@ -245,18 +253,18 @@ impl Settings {
     }
 }
 
-/// The requested part of a list. The default is the first page of the largest size.
+/// The pagination parameters of a list request. The default is the first page with the maximum size.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Page {
     /// The position after which the page starts.
     pub after: Option<Cursor>,
-    /// The largest number of items. 0 and numbers above [`MAX_PAGE_ITEMS`] stand for that maximum.
+    /// The maximum number of items. A limit of 0, or a limit above [`MAX_PAGE_ITEMS`], is treated as `MAX_PAGE_ITEMS`.
     pub limit: usize,
 }
 
 impl Page {
-    /// Returns the page of at most `limit` items after a position.
+    /// Creates a request for at most `limit` items after the cursor `after`.
     #[must_use]
     pub const fn new(after: Option<Cursor>, limit: usize) -> Self {
         Self { after, limit }
@@ -267,14 +275,15 @@ impl Page {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Cursor {
-    /// The index of a version, or the resolved `to` of a diff. [`Request::At`] ignores it.
+    /// The index of the last listed version. In a diff, this field holds the resolved value of `to` instead.
+    /// [`Request::At`] ignores this field.
     pub index: Index,
-    /// The key.
+    /// The key of the last item.
     pub key: Key,
 }
 
 impl Cursor {
-    /// Returns a position.
+    /// Creates a cursor.
     #[must_use]
     pub const fn new(index: Index, key: Key) -> Self {
         Self { index, key }
@@ -285,24 +294,24 @@ impl Cursor {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Answer {
-    /// The prefixes with history, in byte order.
+    /// The prefixes that have history enabled, sorted bytewise.
     Prefixes(Vec<Prefix>),
     /// A page of versions.
     Versions {
-        /// The prefix with history that contains the scope.
+        /// The prefix that contains the scope and has history enabled.
         prefix: Key,
         /// The oldest index at which the whole scope can be read.
         since: Index,
         /// The versions.
         versions: Vec<Version>,
-        /// The position at which the list continues; `None` on the last page.
+        /// The cursor for the next page, or `None` on the last page.
         next: Option<Cursor>,
     },
     /// A page of entries at an index.
     Entries {
-        /// The entries, by key.
+        /// The entries, sorted by key.
         entries: Entries,
-        /// The position at which the list continues; `None` on the last page.
+        /// The cursor for the next page, or `None` on the last page.
         next: Option<Cursor>,
     },
     /// A page of differences.
@@ -311,14 +320,14 @@ pub enum Answer {
         from: Index,
         /// The index of the second state.
         to: Index,
-        /// The differences, by key.
+        /// The differences, sorted by key.
         differences: Vec<Difference>,
-        /// The position at which the list continues; `None` on the last page.
+        /// The cursor for the next page, or `None` on the last page.
         next: Option<Cursor>,
     },
-    /// The outcome of a rollback. The index in the metadata is that of the write.
+    /// The outcome of a rollback. The index in the metadata is the index of the rollback's write.
     Rollback {
-        /// Whether the condition held. Otherwise nothing was changed.
+        /// Whether the `cas` condition was met. If not, nothing was changed.
         is_applied: bool,
         /// The keys that were written, in byte order.
         written: Vec<Key>,
@@ -328,7 +337,7 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// Returns whether converting the result takes long: see [`Response::is_long`](super::Response::is_long).
+    /// Returns whether the result is expensive to serialize (see [`Response::is_long`](super::Response::is_long)).
     pub(super) fn is_long(&self) -> bool {
         let (count, bytes): (usize, usize) = match self {
             Self::Prefixes(_) => return false,
@@ -344,28 +353,31 @@ impl Answer {
         count >= super::LONG || bytes >= super::LONG_BYTES
     }
 
-    /// Returns the response with this result and its metadata.
+    /// Wraps this result and its metadata in a response.
     pub(crate) fn into_response(self, meta: super::ReadMeta) -> super::Response {
         super::Response::History(Box::new(Read { meta, value: self }))
     }
 }
 
-/// Returns the size of a key and the values of its entries, which counts towards the limits of pages and rollbacks.
+/// Returns the combined size of a key and the values in `entries`. This size counts towards the limits for pages and
+/// rollbacks.
 pub(crate) fn size_of_item<const N: usize>(key: &Key, entries: [&Option<Arc<Entry>>; N]) -> usize {
     key.len() + entries.into_iter().flatten().map(|entry| entry.value.len()).sum::<usize>()
 }
 
-/// A prefix with history.
+/// A prefix that has history enabled.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Prefix {
     /// The prefix.
     pub prefix: Key,
-    /// The bounds.
+    /// The retention limits.
     pub settings: Settings,
-    /// The index from which changes are retained. A key that has exceeded `max_versions` or was purged starts later.
+    /// The index at which the retained history begins. The history of an individual key begins later if the key has
+    /// exceeded `max_versions` or was purged.
     pub since: Index,
-    /// The number of keys with retained changes, or with the time and author of their current version.
+    /// The number of keys that have a history record. A record holds either the key's changes, or just the time and
+    /// author of its current version.
     pub keys: usize,
     /// The size that counts towards `max_bytes`.
     pub bytes: u64,
@@ -379,23 +391,24 @@ pub struct Version {
     pub key: Key,
     /// The index of the change that produced the version.
     pub index: Index,
-    /// The leader's time of that change, since the Unix epoch. `None` if the change precedes the retained history.
+    /// The leader's wall-clock time at the change, as a duration since the Unix epoch. It is `None` if the change is
+    /// older than the retained history.
     pub time: Option<Duration>,
-    /// The accessor of the writer's token. `None` if the caller lacks `acl = "read"`, if no token made the change, or if the change
-    /// precedes the retained history.
+    /// The accessor of the token that made the change. It is `None` if the caller lacks `acl = "read"`, if no token
+    /// made the change, or if the change is older than the retained history.
     pub accessor: Option<Uuid>,
-    /// The entry; `None` if the change deleted the key.
+    /// The entry, or `None` if the change deleted the key.
     pub entry: Option<Arc<Entry>>,
 }
 
-/// The two states of a key that differ.
+/// The state of a changed key at the two indexes of a diff.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Difference {
     /// The key.
     pub key: Key,
-    /// The entry at the index `from`; `None` if the key did not exist.
+    /// The entry at the index `from`, or `None` if the key did not exist.
     pub before: Option<Arc<Entry>>,
-    /// The entry at the index `to`; `None` if the key did not exist.
+    /// The entry at the index `to`, or `None` if the key did not exist.
     pub after: Option<Arc<Entry>>,
 }

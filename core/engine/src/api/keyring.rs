@@ -4,21 +4,22 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// An operation on the keyrings of all agents. Any server carries it out. Keys are in base64, as clients send them.
+/// An operation on the keyrings of all agents. Any server can perform it. Keys are base64-encoded, as clients send
+/// them.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// Lists the keys, and on how many nodes each is installed.
+    /// Lists the keys, each with the number of nodes that have installed it.
     List,
     /// Adds a key.
     Install(String),
-    /// Makes an installed key the primary one, which encrypts.
+    /// Makes an installed key the primary key, which is used for encryption.
     Use(String),
-    /// Removes a key that is not the primary one.
+    /// Removes a key other than the primary key.
     Remove(String),
 }
 
 impl std::fmt::Debug for Request {
-    /// Writes no key.
+    /// Omits the key, which is secret.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::List => "List",
@@ -32,22 +33,23 @@ impl std::fmt::Debug for Request {
 /// The result of an operation in one gossip pool.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ring {
-    /// Whether it is the pool of all datacenters' servers.
+    /// Whether the result is for the WAN pool.
     pub wan: bool,
     /// The datacenter.
     pub datacenter: String,
-    /// The keys that were listed, with the number of nodes that have each.
+    /// The listed keys, each with the number of nodes that have the key.
     pub keys: BTreeMap<String, usize>,
     /// The number of nodes in the pool.
     pub nodes: usize,
-    /// The reason why no node was asked, if that is so.
+    /// The reason why the operation was rejected. It is set only if the rejection happened before any node was
+    /// contacted.
     pub refused: Option<String>,
-    /// The errors of nodes by their names.
+    /// The error messages, by node name.
     pub errors: BTreeMap<String, String>,
 }
 
 impl std::fmt::Debug for Ring {
-    /// Writes no key.
+    /// Omits the keys, which are secret.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { wan, datacenter, keys, nodes, refused, errors } = self;
         let mut text = f.debug_struct("Ring");
@@ -57,7 +59,7 @@ impl std::fmt::Debug for Ring {
 }
 
 impl Ring {
-    /// Returns why the operation has failed, in Consul's words; `None` if it has not.
+    /// Returns Consul's error message for a failed operation, or `None` if the operation succeeded.
     #[must_use]
     pub fn error(&self) -> Option<String> {
         let failed = || format!("{}/{} nodes reported failure", self.errors.len(), self.nodes);

@@ -1,5 +1,5 @@
-//! The classification of requests. Whether one is a read, where it runs, what answers it and whether it may be repeated
-//! all follow from its [`Kind`].
+//! Classifies requests. A request's [`Kind`] determines whether it is a read, which agent handles it, where its result
+//! comes from, and whether it can be retried.
 
 use std::sync::Arc;
 
@@ -10,31 +10,31 @@ use crate::protocol::Protocol;
 /// The kind of a request. `R` is a shared or a mutable reference to its [`ReadOptions`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind<R> {
-    /// A request about the agent that receives it. It is never forwarded.
+    /// A request about the receiving agent. It is never forwarded.
     Local,
     /// A new user event. Any agent can fire it, but only a server can authorize it.
     Fire,
-    /// A query of the WAN pool, of which only servers are members.
+    /// A query about the WAN pool. Only servers are members of that pool.
     Datacenters,
-    /// An idempotent request that any server carries out without the log.
+    /// An idempotent request that any server can handle without using the raft log.
     AnyServer,
-    /// A change of the gossip keys, which any server carries out without the log. It is not idempotent: a second
-    /// operation would conflict with the first one, or undo a later change.
+    /// A change to the gossip keys. Any server can handle the change without using the raft log. The change is not
+    /// idempotent, because a retry could conflict with the first attempt or undo a later change.
     KeyChange,
     /// A read of replicated data.
     Read(Source, R),
-    /// The renewal of a session, which the leader grants without writing anything.
+    /// A session renewal, which the leader handles without writing to the log.
     Renewal,
     /// A request that becomes a command in the log.
     Write,
-    /// A change of raft's members or leader, or a query of the leader's own tasks.
+    /// A change of raft's members or leader, or a query about the leader's background tasks.
     Operate,
 }
 
-/// The source of the answer to a read.
+/// Where the result of a read comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// A table of the store. Only these reads block.
+    /// A table in the store. Only reads of tables support blocking.
     Table,
     /// The execution of a prepared query.
     PreparedQuery,
@@ -42,7 +42,8 @@ pub(crate) enum Source {
     Cluster,
 }
 
-/// Classifies a request, by shared or by mutable reference. `$inner` is the method that classifies a wrapped request.
+/// Classifies a request. This is a macro so that it works with both shared and mutable references. `$inner` is the
+/// method that classifies a wrapped request.
 macro_rules! kind_of {
     ($request:expr, $inner:ident $(, $mutable:tt)?) => {{
         use super::acl::{Permission, Request as Acl};
@@ -148,13 +149,13 @@ impl Request {
         kind_of!(self, kind_mut, mut)
     }
 
-    /// Returns the read options; `None` unless the request reads replicated data.
+    /// Returns the read options, or `None` if the request does not read replicated data.
     #[must_use]
     pub fn read_options(&self) -> Option<&ReadOptions> {
         if let Kind::Read(_, read) = self.kind() { Some(read) } else { None }
     }
 
-    /// Returns the read options for changing; `None` unless the request reads replicated data.
+    /// Returns a mutable reference to the read options, or `None` if the request does not read replicated data.
     pub fn read_options_mut(&mut self) -> Option<&mut ReadOptions> {
         if let Kind::Read(_, read) = self.kind_mut() { Some(read) } else { None }
     }
@@ -164,7 +165,7 @@ impl Request {
         self.read_options().is_some_and(|read| read.index > Index(0))
     }
 
-    /// Returns whether it does no harm to carry the request out twice.
+    /// Returns whether the request is safe to execute twice.
     pub(crate) fn is_idempotent(&self) -> bool {
         matches!(self.kind(), Kind::Datacenters | Kind::AnyServer | Kind::Read(..) | Kind::Renewal)
     }
@@ -174,8 +175,8 @@ impl Request {
         matches!(self.kind(), Kind::KeyChange)
     }
 
-    /// Leaves out what only describes and has no effect, where this version has no place for it. Else the request would be refused until all
-    /// servers are upgraded.
+    /// Removes the purely descriptive fields that protocol `version` cannot represent. Otherwise those fields would
+    /// cause the request to be rejected until all servers are upgraded.
     pub(crate) fn fit(&mut self, version: Protocol) {
         match self {
             _ if version >= Protocol::V10 => {}
@@ -183,7 +184,8 @@ impl Request {
                 acl::Change::CreateToken(token) | acl::Change::UpdateToken(token) => {
                     token.spelling = acl::Spelling::default();
                 }
-                // Older servers could not read these rules. They keep the meaning that those servers give them.
+                // Older servers cannot decode the newer syntax version, so fall back to the version that they use to
+                // interpret the rules.
                 acl::Change::SetPolicy(policy) if policy.rules.syntax.is_of_policy() => {
                     policy.rules.syntax = acl::Syntax::POLICY;
                 }
@@ -205,7 +207,7 @@ impl Request {
         }
     }
 
-    /// Returns whether an agent accepts the request from another agent.
+    /// Returns whether an agent accepts this request when another agent forwards it.
     pub(crate) fn may_be_forwarded(&self) -> bool {
         !matches!(self.kind(), Kind::Local)
     }

@@ -1,4 +1,4 @@
-//! The key-value store (`http-api.txt`, "KV").
+//! Operations on the key-value store (see "KV" in `http-api.txt`).
 
 use std::sync::Arc;
 
@@ -10,38 +10,40 @@ use crate::duration;
 use crate::id::{Index, SessionId};
 use crate::time::Duration;
 
-/// The shortest TTL of a key.
+/// The minimum TTL of a key.
 pub const MIN_TTL: Duration = Duration::from_secs(1);
 
-/// The longest TTL of a key: 365 days.
+/// The maximum TTL of a key, which is 365 days.
 pub const MAX_TTL: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The maximum number of keys on a page.
 pub const MAX_PAGE_KEYS: u32 = 10_000;
 
-/// The maximum size of the keys and values on a page. A larger entry gets a page of its own.
+/// The maximum total size of the keys and values on a page, in bytes. An entry that exceeds this size is returned alone
+/// on its own page.
 pub const MAX_PAGE_BYTES: usize = 1 << 20;
 
-/// A key: any bytes, in byte order. The decoded path of a request, which need not be UTF-8.
+/// A key in the key-value store, taken from the decoded path of a request. Keys are arbitrary bytes and need not be
+/// UTF-8. They sort bytewise.
 pub type Key = Bytes;
 
-/// Entries, which share their keys and values with the store they were read from.
+/// A list of entries. The entries share their keys and values with the store.
 pub type Entries = Vec<Arc<Entry>>;
 
 /// A key with its value and metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// The full path.
+    /// The full key.
     pub key: Key,
-    /// The value; an empty one reads back as JSON `null`.
+    /// The value. An empty value is rendered as JSON `null`.
     pub value: Bytes,
-    /// An opaque number from the client; all 64 bits are kept.
+    /// An opaque 64-bit number that the client sets.
     pub flags: u64,
-    /// The index at which the key was created; a deleted key that is put again is a new one.
+    /// The index at which the key was created. Deleting and recreating the key gives it a new create index.
     pub create_index: Index,
     /// The index at which the key was last written, locked or unlocked.
     pub modify_index: Index,
-    /// The number of times that the lock was acquired. A plain put resets it, as in Consul.
+    /// The number of times that the lock was acquired. A plain put resets this counter, as in Consul.
     pub lock_index: u64,
     /// The session that holds the lock.
     pub session: Option<SessionId>,
@@ -54,33 +56,33 @@ pub enum Request {
     Get {
         /// The key.
         key: Key,
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
     /// Lists all entries whose keys begin with a prefix (`?recurse`).
     List {
-        /// A string prefix, not a directory; empty for all keys.
+        /// The key prefix, matched as a string rather than as a directory. An empty prefix matches all keys.
         prefix: Key,
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
     /// Lists the keys without their values (`?keys`).
     Keys {
-        /// A string prefix, not a directory; empty for all keys.
+        /// The key prefix, matched as a string rather than as a directory. An empty prefix matches all keys.
         prefix: Key,
-        /// `?separator=`: folds everything behind its first occurrence after the prefix into one entry that ends with
-        /// it. Empty for no folding.
+        /// The separator (`?separator=`). Each key is truncated after the first separator that follows the prefix, and
+        /// the resulting duplicates are merged. An empty separator leaves keys unchanged.
         separator: Bytes,
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
     /// Writes one key.
     Put {
         /// The key.
         key: Key,
-        /// The value, at most [`crate::config::Limits::value_bytes`].
+        /// The value, whose size is limited by [`crate::config::Limits::value_bytes`].
         value: Bytes,
-        /// `?flags=`; 0 if this very put has none.
+        /// The flags to store (`?flags=`). A put without flags resets them to 0.
         flags: u64,
         /// The condition of the put: `?cas=`, `?acquire=`, `?release=` or none.
         mode: PutMode,
@@ -89,12 +91,12 @@ pub enum Request {
     Delete {
         /// The key.
         key: Key,
-        /// `?cas=`: the modify index that the key must have. A missing key counts as deleted.
+        /// The modify index that the key must have (`?cas=`). Deleting a missing key succeeds.
         cas: Option<Index>,
     },
     /// Deletes all keys with a prefix (`DELETE ?recurse`).
     DeleteTree {
-        /// A string prefix, not a directory; empty for all keys.
+        /// The key prefix, matched as a string rather than as a directory. An empty prefix matches all keys.
         prefix: Key,
     },
     /// Writes one key that expires (`PUT ?ttl=`).
@@ -103,32 +105,34 @@ pub enum Request {
     GetWithTtl {
         /// The key.
         key: Key,
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
     /// Reads one page of a listing (`?limit=`, `?after=`).
     Page {
         /// The listing and the position in it.
         page: Box<PageRequest>,
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
 }
 
-/// The condition under which a put takes place.
+/// The condition that a put must meet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PutMode {
     /// No condition.
     Set,
-    /// `?cas=`: the key must have this modify index; 0 means that it must not exist.
+    /// The key must have this modify index (`?cas=`). An index of 0 means that the key must not exist.
     Cas(Index),
-    /// `?acquire=`: the session must exist, and no other may hold the lock. Holds the text that the client gave.
+    /// Acquires the lock for this session (`?acquire=`). The session must exist, and no other session may hold the
+    /// lock. The field holds the session ID as the client sent it.
     Acquire(String),
-    /// `?release=`: the session must hold the lock. Holds the text that the client gave.
+    /// Releases the lock (`?release=`). This session must hold the lock. The field holds the session ID as the client
+    /// sent it.
     Release(String),
 }
 
-/// A write of a key that expires. The fields other than `ttl` are those of [`Request::Put`].
+/// A write of a key with a TTL. The fields other than `ttl` are the same as in [`Request::Put`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ExpiringPut {
@@ -136,16 +140,16 @@ pub struct ExpiringPut {
     pub key: Key,
     /// The value.
     pub value: Bytes,
-    /// An opaque number from the client.
+    /// An opaque number that the client sets.
     pub flags: u64,
     /// The condition of the put.
     pub mode: PutMode,
-    /// The time after which the key is deleted, from [`MIN_TTL`] to [`MAX_TTL`].
+    /// The key's TTL, which must be between [`MIN_TTL`] and [`MAX_TTL`]. The key is deleted when the TTL expires.
     pub ttl: Duration,
 }
 
 impl ExpiringPut {
-    /// Returns a write with these fields.
+    /// Creates a write from its fields.
     #[must_use]
     pub const fn new(key: Key, value: Bytes, flags: u64, mode: PutMode, ttl: Duration) -> Self {
         Self { key, value, flags, mode, ttl }
@@ -167,7 +171,7 @@ pub fn check_ttl(ttl: Duration) -> Result<(), Error> {
 /// Parses a TTL such as `30s`, and checks that it is within the limits.
 ///
 /// # Errors
-/// Fails with a message that says what is accepted.
+/// Fails with a message that describes the accepted values.
 pub fn parse_ttl(text: &str) -> Result<Duration, Error> {
     let ttl = duration::parse_nanos(text).and_then(|nanos| u64::try_from(nanos).ok()).map(Duration::from_nanos);
     let ttl = ttl.ok_or_else(|| {
@@ -182,10 +186,11 @@ pub fn parse_ttl(text: &str) -> Result<Duration, Error> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Lifetime {
-    /// The TTL that the key's last write gave.
+    /// The TTL that the key's last write specified.
     pub ttl: Duration,
-    /// The leader's wall-clock time of that write plus the TTL, as the time since 1970. It is only for display: expiry does not use
-    /// the wall clock. `None` if the leader's driver provides no wall clock.
+    /// The approximate expiry time, as a duration since 1970. The leader computes it at each write by adding the TTL to
+    /// its wall-clock time. The value is only for display, because expiry does not use the wall clock. It is `None` if
+    /// the leader's driver provides no wall clock.
     pub expires_after: Option<Duration>,
 }
 
@@ -193,30 +198,31 @@ pub struct Lifetime {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PageRequest {
-    /// A string prefix; empty for all keys.
+    /// The key prefix. An empty prefix matches all keys.
     pub prefix: Key,
-    /// `None` lists entries. `Some` lists keys, folded as in [`Request::Keys`] unless the separator is empty.
+    /// The separator for a listing of keys, applied as in [`Request::Keys`]. If this is `None`, the page lists whole
+    /// entries instead of keys.
     pub separator: Option<Bytes>,
-    /// The page has only names that sort after this one.
+    /// The exclusive start of the page. The page contains only names that sort after this name.
     pub after: Option<Key>,
     /// The maximum number of names on the page, from 1 to [`MAX_PAGE_KEYS`].
     pub limit: u32,
 }
 
 impl PageRequest {
-    /// Returns a request for the first page of the entries with a prefix.
+    /// Creates a request for the first page of the entries under a prefix.
     #[must_use]
     pub const fn entries(prefix: Key, limit: u32) -> Self {
         Self { prefix, separator: None, after: None, limit }
     }
 
-    /// Returns a request for the first page of the keys with a prefix. An empty separator folds nothing.
+    /// Creates a request for the first page of the keys under a prefix. An empty separator leaves keys unchanged.
     #[must_use]
     pub const fn keys(prefix: Key, separator: Bytes, limit: u32) -> Self {
         Self { prefix, separator: Some(separator), after: None, limit }
     }
 
-    /// Moves the start of the page behind `name`, which is usually [`Page::next`] of the previous page.
+    /// Makes the page start after `name`, which is usually [`Page::next`] of the previous page.
     #[must_use]
     pub fn after(self, name: Key) -> Self {
         Self { after: Some(name), ..self }
@@ -230,19 +236,19 @@ impl PageRequest {
         if (1..=MAX_PAGE_KEYS).contains(&self.limit) {
             return Ok(());
         }
-        Err(Error::BadDefinition(format!("the limit of the page is invalid: use a number from 1 to {MAX_PAGE_KEYS}")))
+        Err(Error::BadDefinition(format!("the page size (limit) is invalid: use a number from 1 to {MAX_PAGE_KEYS}")))
     }
 }
 
-/// One page of a listing. It contains only what the caller may read.
+/// One page of a listing. It contains only the keys that the caller may read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Page {
     /// The entries or keys, in byte order.
     pub items: PageItems,
-    /// The last name on this page if more names follow, and `None` on the last page.
+    /// The last name on this page, or `None` if this is the last page.
     pub next: Option<Key>,
-    /// The index of the state from which the page was read. Every later change has a higher index.
+    /// The index of the store at the time when the page was read. Every later change has a higher index.
     pub store_index: Index,
 }
 
@@ -257,19 +263,19 @@ pub enum PageItems {
 }
 
 impl Page {
-    /// Returns the entries with their TTLs. A page of keys has none.
+    /// Returns the entries with their TTLs, or an empty slice if this is a page of keys.
     #[must_use]
     pub fn entries(&self) -> &[(Arc<Entry>, Option<Lifetime>)] {
         if let PageItems::Entries(entries) = &self.items { entries } else { &[] }
     }
 
-    /// Returns the keys and folders. A page of entries has none.
+    /// Returns the keys and folders, or an empty slice if this is a page of entries.
     #[must_use]
     pub fn keys(&self) -> &[Key] {
         if let PageItems::Keys(keys) = &self.items { keys } else { &[] }
     }
 
-    /// Returns the names on a page of either kind.
+    /// Returns the names on the page, whether it holds entries or keys.
     pub fn names(&self) -> impl Iterator<Item = &Key> {
         self.entries().iter().map(|(entry, _)| &entry.key).chain(self.keys())
     }

@@ -1,8 +1,8 @@
 //! The public operations of an agent and their results, independent of HTTP.
 //!
-//! A front end turns each call of its own protocol into a [`Call`], and the [`Reply`] back into its protocol. Servers
-//! forward calls to each other in the same form, so everything here is plain data that [`wire`](crate::wire) can
-//! encode.
+//! A front end, such as the HTTP server, converts each of its requests into a [`Call`], and converts the [`Reply`] into
+//! a response. Servers also forward calls to each other in this form. All types here are therefore plain data that
+//! [`wire`](crate::wire) can encode.
 
 pub mod acl;
 pub mod activity;
@@ -41,38 +41,41 @@ pub use crate::error::{Error, EventFilter};
 use crate::id::{Index, SessionId};
 use crate::time::Duration;
 
-/// A public operation with the parameters that every operation has.
+/// A request to the agent, together with the parameters that all requests share.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Call {
-    /// `?dc=`: the target datacenter; if absent, the agent's own.
+    /// The target datacenter (`?dc=`). `None` means the agent's own datacenter.
     pub datacenter: Option<String>,
-    /// `?token=` or `X-Consul-Token`: the caller's access control token. An empty one stands for the agent's default. So does
-    /// `None`, but in a request to the agent itself it stands for the agent's owner, who may do everything.
+    /// The caller's ACL token (`?token=` or `X-Consul-Token`). An empty token selects the agent's default token.
+    ///
+    /// `None` also selects the default token, with one exception. In a request to the agent itself, `None` identifies
+    /// the agent's driver, which has all permissions.
     pub token: Option<String>,
     /// The operation.
     pub request: Request,
 }
 
 impl Call {
-    /// Returns a call to the agent's own datacenter without a token.
+    /// Creates a call to the local datacenter, without a token.
     #[must_use]
     pub fn new(request: impl Into<Request>) -> Self {
         Self { datacenter: None, token: None, request: request.into() }
     }
 }
 
-/// A public operation, by subject. The compiler demands a kind for each new one: see `kind.rs`.
+/// A public operation, grouped by API area. Each new operation must be classified in `kind.rs`. The compiler enforces
+/// this.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Request {
     /// An operation on the key-value store.
     Kv(kv::Request),
-    /// A query of Raft's leader and peers.
+    /// A query for the raft leader or peers.
     Status(status::Request),
-    /// An operation of the agent that receives it.
+    /// An operation on the receiving agent itself.
     Agent(agent::Request),
-    /// An operation on the cluster itself, for its operators.
+    /// An administrative operation on the cluster.
     Operator(operator::Request),
-    /// An operation on the replicated state as a whole.
+    /// An operation on snapshots of the replicated state.
     Snapshot(snapshot::Request),
     /// An operation on nodes, services and checks.
     Catalog(catalog::Request),
@@ -104,7 +107,7 @@ pub enum Request {
     History(Box<history::Request>),
 }
 
-/// Implements the conversion of each subject's requests into [`Request`].
+/// Implements the `From` conversion from each API area's request type to [`Request`].
 macro_rules! requests_of {
     ($($subject:ident => $variant:ident),+ $(,)?) => {$(
         impl From<$subject::Request> for Request {
@@ -134,7 +137,7 @@ requests_of! {
 }
 
 impl Request {
-    /// Returns the read inside a cached or refined request, and any other request as it is.
+    /// Returns the inner read of a cached or refined request. Returns any other request unchanged.
     #[must_use]
     pub fn unwrapped(&self) -> &Self {
         match self {
@@ -144,7 +147,7 @@ impl Request {
         }
     }
 
-    /// Returns the same as [`unwrapped`](Self::unwrapped), for changing.
+    /// The mutable version of [`unwrapped`](Self::unwrapped).
     pub fn unwrapped_mut(&mut self) -> &mut Self {
         match self {
             Self::Cached(cached) => cached.request.unwrapped_mut(),
@@ -153,7 +156,8 @@ impl Request {
         }
     }
 
-    /// Returns whether a read selects only some of the rows whose changes wake it (`?passing`, `?tag`, `?node-meta`).
+    /// Returns whether the read filters its rows (`?passing`, `?tag`, `?node-meta`). If so, a change can wake the query
+    /// without affecting its result.
     pub(crate) fn selects_rows(&self) -> bool {
         match self {
             Self::Health(
@@ -185,7 +189,7 @@ impl Request {
         }
     }
 
-    /// Returns whether the request refers to the receiving agent without naming it.
+    /// Returns whether the request refers to the receiving agent implicitly instead of by name.
     #[must_use]
     pub fn means_this_agent(&self) -> bool {
         match self.unwrapped() {
@@ -195,14 +199,14 @@ impl Request {
         }
     }
 
-    /// Fills in the address of the client where the request may refer to it ([`prepared::THIS_CLIENT`]).
+    /// Fills in the client's address if this type of request can use it (see [`prepared::THIS_CLIENT`]).
     pub fn name_client(&mut self, address: IpAddr) {
         if let Self::Prepared(prepared::Request::Execute { client, .. }) = self.unwrapped_mut() {
             *client = Some(address);
         }
     }
 
-    /// Fills in the name of the receiving agent where the request refers to it; see [`Request::means_this_agent`].
+    /// Fills in the receiving agent's name if the request refers to that agent (see [`Request::means_this_agent`]).
     pub fn name_this_agent(&mut self, name: &str) {
         if !self.means_this_agent() {
             return;
@@ -223,38 +227,40 @@ impl Request {
     }
 }
 
-/// The consistency modes of `http-api.txt`, "Consistency Modes".
+/// The consistency mode of a read (see "Consistency Modes" in `http-api.txt`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Consistency {
-    /// Read from the leader within its lease: linearizable as long as clocks drift less than
+    /// Reads from the leader under its lease. This is linearizable as long as clocks drift by less than
     /// [`crate::raft::Options::clock_drift_percent`].
     #[default]
     Default,
-    /// Read from the leader after a quorum has confirmed it: linearizable without any clock.
+    /// Reads from the leader after a quorum has confirmed its leadership. This is linearizable without relying on
+    /// clocks.
     Consistent,
-    /// Read from any server: always some prefix of history.
+    /// Reads from any server. The result may be outdated, but always reflects a prefix of the committed log.
     Stale,
 }
 
-/// The consistency and blocking of a read.
+/// The consistency mode and blocking options of a read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadOptions {
     /// The consistency mode.
     pub consistency: Consistency,
-    /// `?index=`: blocks until the result is newer than this index; 0 does not block.
+    /// The index to wait on (`?index=`). The read blocks until the result is newer than this index. An index of 0 does
+    /// not block.
     pub index: Index,
-    /// `?wait=`: how long to block. If absent, and at most, Consul's default of 10 minutes.
+    /// The maximum time to block (`?wait=`). The default and the upper limit are both 10 minutes, as in Consul.
     pub wait: Option<Duration>,
 }
 
 /// The metadata of a read, sent as headers (`X-Consul-Index`, `X-Consul-KnownLeader`, `X-Consul-LastContact`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadMeta {
-    /// The index of the result, to be given back as `?index=`. At least 1.
+    /// The index of the result, which is at least 1. The client passes this value as `?index=` to wait for a change.
     pub index: Index,
-    /// Whether the server that answered knows a leader.
+    /// Whether the responding server knows a leader.
     pub known_leader: bool,
-    /// The time since the server that answered last heard from the leader; zero on the leader itself.
+    /// The time since the responding server last heard from the leader. It is zero on the leader itself.
     pub last_contact: Duration,
 }
 
@@ -268,7 +274,7 @@ pub struct Read<T> {
 }
 
 impl<T> Read<T> {
-    /// Returns a result whose metadata is yet to be filled in.
+    /// Wraps `value` with default metadata, which is filled in later.
     pub fn new(value: T) -> Self {
         Self { meta: ReadMeta::default(), value }
     }
@@ -277,130 +283,136 @@ impl<T> Read<T> {
 /// The result of a call.
 pub type Reply = Result<Response, Error>;
 
-/// A successful result, by the request that it answers.
+/// The result of a successful call. Each variant names the requests that produce it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Response {
-    /// Any write: whether it took place; false only if a condition did not hold.
+    /// The response to a write. It is `false` only if the write's condition was not met.
     Done(bool),
-    /// [`kv::Request::Get`] and `List`: the entries in the byte order of their keys; empty if there are none.
+    /// The response to [`kv::Request::Get`] and `List`: the matching entries, sorted bytewise by key. The list may be
+    /// empty.
     KvEntries(Read<kv::Entries>),
-    /// [`kv::Request::Keys`]: the keys in byte order; empty if there are none.
+    /// The response to [`kv::Request::Keys`]: the matching keys, sorted bytewise. The list may be empty.
     KvKeys(Read<Vec<kv::Key>>),
-    /// [`status::Request::Leader`]: the leader's address, if known.
+    /// The response to [`status::Request::Leader`]: the leader's address, if known.
     Leader(Option<std::net::SocketAddr>),
-    /// [`status::Request::Peers`]: the addresses of the voters.
+    /// The response to [`status::Request::Peers`]: the addresses of the voters.
     Peers(Vec<std::net::SocketAddr>),
-    /// [`agent::Request::AgentInfo`].
+    /// The response to [`agent::Request::AgentInfo`].
     AgentInfo(Box<agent::AgentInfo>),
-    /// [`agent::Request::Members`]: the members by name.
+    /// The response to [`agent::Request::Members`]: the members, sorted by name.
     Members(Vec<agent::Member>),
-    /// [`agent::Request::Join`]: the number of named agents that answered.
+    /// The response to [`agent::Request::Join`]: the number of agents that were contacted successfully.
     Joined(usize),
-    /// [`agent::Request::Services`]: the services by ID. Their indexes are 0.
+    /// The response to [`agent::Request::Services`]: the services, sorted by ID. Their indexes are 0.
     LocalServices(Vec<catalog::Service>),
-    /// [`agent::Request::Checks`]: the checks by ID. Their indexes are 0.
+    /// The response to [`agent::Request::Checks`]: the checks, sorted by ID. Their indexes are 0.
     LocalChecks(Vec<catalog::Check>),
-    /// [`catalog::Request::Datacenters`]: the names of the datacenters.
+    /// The response to [`catalog::Request::Datacenters`]: the datacenter names.
     Datacenters(Vec<String>),
-    /// [`catalog::Request::Nodes`]: the nodes, by name unless ordered otherwise.
+    /// The response to [`catalog::Request::Nodes`]: the nodes, sorted by name by default.
     Nodes(Read<Vec<Arc<catalog::Node>>>),
-    /// [`catalog::Request::Services`]: the services by name, each with all its tags once, in byte order.
+    /// The response to [`catalog::Request::Services`]: a map from each service name to its tags. The tags are distinct
+    /// and sorted bytewise.
     ServiceNames(Read<BTreeMap<String, Vec<String>>>),
-    /// [`catalog::Request::Service`]: the instances, by node and ID unless ordered otherwise.
+    /// The response to [`catalog::Request::Service`]: the instances, sorted by node and ID by default.
     Instances(Read<Vec<catalog::Instance>>),
-    /// [`catalog::Request::Node`]; `None` if there is no such node.
+    /// The response to [`catalog::Request::Node`]. The value is `None` if the node does not exist.
     NodeServices(Read<Option<catalog::NodeServices>>),
-    /// [`health::Request::Node`], `Checks` and `State`: the checks, by node and ID unless ordered otherwise.
+    /// The response to [`health::Request::Node`], `Checks` and `State`: the checks, sorted by node and ID by default.
     Checks(Read<Vec<Arc<catalog::Check>>>),
-    /// [`health::Request::Service`]: the instances, by node and ID unless ordered otherwise.
+    /// The response to [`health::Request::Service`]: the instances, sorted by node and ID by default.
     HealthOf(Read<Vec<health::Instance>>),
-    /// [`event::Request::Fire`]: the event with its ID.
+    /// The response to [`event::Request::Fire`]: the event, including its new ID.
     Fired(event::Event),
-    /// [`event::Request::List`].
+    /// The response to [`event::Request::List`].
     Events(event::EventList),
-    /// [`coordinate::Request::Datacenters`].
+    /// The response to [`coordinate::Request::Datacenters`].
     DatacenterCoordinates(Vec<coordinate::Datacenter>),
-    /// [`coordinate::Request::Nodes`]: the coordinates by node name.
+    /// The response to [`coordinate::Request::Nodes`]: the coordinates, sorted by node name.
     NodeCoordinates(Read<Vec<coordinate::NodeCoordinate>>),
-    /// [`session::Request::Create`]: the ID of the new session.
+    /// The response to [`session::Request::Create`]: the ID of the new session.
     SessionCreated(SessionId),
-    /// [`session::Request::Renew`]: the renewed session.
+    /// The response to [`session::Request::Renew`]: the renewed session.
     Renewed(Arc<session::Session>),
-    /// [`session::Request::Info`], `Node` and `List`: the sessions by ID.
+    /// The response to [`session::Request::Info`], `Node` and `List`: the sessions, sorted by ID.
     Sessions(Read<Vec<Arc<session::Session>>>),
-    /// [`txn::Request`].
+    /// The response to [`txn::Request`].
     Txn(txn::Outcome),
-    /// [`prepared::Request::Create`]: the ID of the new query.
+    /// The response to [`prepared::Request::Create`]: the ID of the new query.
     QueryCreated(uuid::Uuid),
-    /// [`prepared::Request::Get`] and `List`: the queries by ID.
+    /// The response to [`prepared::Request::Get`] and `List`: the queries, sorted by ID.
     Queries(Read<prepared::Queries>),
-    /// [`prepared::Request::Execute`].
+    /// The response to [`prepared::Request::Execute`].
     Executed(Read<prepared::ExecutedQuery>),
-    /// [`prepared::Request::Explain`]: the query with all its variables filled in.
+    /// The response to [`prepared::Request::Explain`]: the query with all variables substituted.
     Explained(Read<Arc<prepared::Query>>),
-    /// [`acl::Request::Set`] and `Clone`.
+    /// The response to [`acl::Request::Set`] and `Clone`.
     TokenSet {
         /// The token's ID.
         id: String,
         /// The index at which the token last changed.
         index: Index,
     },
-    /// [`acl::Request::Info`], `Resolve` and `List`: the tokens by ID.
+    /// The response to [`acl::Request::Info`], `Resolve` and `List`: the tokens, sorted by ID.
     Tokens(Read<Vec<Arc<acl::Token>>>),
-    /// [`acl::Request::Resolve`]: the token is as the agent knows it.
+    /// The response to [`acl::Request::Resolve`] if the agent's cached token is still current.
     TokenUnchanged,
-    /// [`acl::Request::Replication`].
+    /// The response to [`acl::Request::Replication`].
     TokenReplication(acl::Replication),
-    /// [`operator::Request::RaftConfiguration`].
+    /// The response to [`operator::Request::RaftConfiguration`].
     RaftConfiguration(operator::RaftConfiguration),
-    /// [`operator::Request::AutopilotConfiguration`].
+    /// The response to [`operator::Request::AutopilotConfiguration`].
     Autopilot(operator::Autopilot),
-    /// [`operator::Request::AutopilotHealth`].
+    /// The response to [`operator::Request::AutopilotHealth`].
     Health(operator::Health),
-    /// [`keyring::Request`]: the result in the pool of all datacenters' servers, and that in the datacenter's pool.
+    /// The response to [`keyring::Request`]: the results for the WAN pool and the LAN pool.
     Keyrings(Vec<keyring::Ring>),
-    /// [`snapshot::Request::Save`] from another server: the index up to which that server must apply the log for its
-    /// own state to be as recent as the request.
+    /// The response to a [`snapshot::Request::Save`] from another server. That server must apply the log up to this
+    /// index before it takes the snapshot. The snapshot is then at least as recent as the request.
     CaughtUpAt(Index),
-    /// [`exec::Request::Open`]: the collector to send output to.
+    /// The response to [`exec::Request::Open`]: the collector that receives the job's output.
     Inbox(exec::Inbox),
-    /// [`exec::Request::Collect`]: the new pieces, each node's in order; empty if none arrived in time.
+    /// The response to [`exec::Request::Collect`]: the new output chunks. Each node's chunks are in order. The list is
+    /// empty on a timeout.
     Collected(Vec<exec::Piece>),
-    /// [`snapshot::Request::Read`].
+    /// The response to [`snapshot::Request::Read`].
     SnapshotPiece(Read<snapshot::Piece>),
-    /// [`acl::Request::Query`], and [`acl::Request::Change`] unless it deletes.
+    /// The response to [`acl::Request::Query`], and to any [`acl::Request::Change`] other than a deletion.
     AclRecords(Read<acl::Records>),
-    /// [`operator::Request::Usage`].
+    /// The response to [`operator::Request::Usage`].
     Usage(Read<operator::Usage>),
-    /// [`agent::Request::Service`] and `ServicesNamed`: at least one service, each with its checks and those of the node.
+    /// The response to [`agent::Request::Service`] and `ServicesNamed`: one or more services, each with its own checks
+    /// and the node's checks.
     LocalHealth(Vec<(catalog::Service, Vec<catalog::Check>)>),
-    /// [`acl::Request::Changes`].
+    /// The response to [`acl::Request::Changes`].
     AclChanges(Read<Box<acl::Page>>),
-    /// [`operator::Request::Activity`].
+    /// The response to [`operator::Request::Activity`].
     Activity(Box<activity::Activity>),
-    /// [`kv::Request::Page`] and `GetWithTtl`.
+    /// The response to [`kv::Request::Page`] and `GetWithTtl`.
     KvPage(Read<Box<kv::Page>>),
-    /// [`cached::Request`].
+    /// The response to [`cached::Request`].
     Cached(cached::Answer),
-    /// [`refined::Request`]: the leader's response, because that of another server was too stale.
+    /// The response to a [`refined::Request`] after a retry on the leader. The read was retried because the first
+    /// server's data was too stale.
     Refetched(Box<Response>),
-    /// [`changes::Request`].
+    /// The response to [`changes::Request`].
     Changes(Read<Box<changes::Batch>>),
-    /// [`history::Request`]: any read, or a rollback.
+    /// The response to a read or a rollback in [`history::Request`].
     History(Box<Read<history::Answer>>),
-    /// [`snapshot::Request::Save`] from a client of this very agent. The variant cannot be sent, and stands last: a
-    /// skipped variant would shift the numbers of those behind it.
+    /// The response to a [`snapshot::Request::Save`] from a local client. This variant is not serializable. It must
+    /// come last, because skipping it would otherwise shift the numbers of the later variants.
     #[serde(skip)]
     Snapshot(Read<snapshot::Image>),
 }
 
-/// The number of rows from which on an answer is a long one.
+/// The row count threshold for a large response.
 pub const LONG: usize = 4096;
-/// The size of values from which on it is.
+/// The size threshold for a large response. It applies to the total size of the values, in bytes.
 const LONG_BYTES: usize = 1 << 20;
 
 impl Response {
-    /// Returns whether this is about another datacenter than `own`. `asked` is the one that was named, if any.
+    /// Returns whether the response comes from a remote datacenter. `own` is the local datacenter, and `asked` is the
+    /// datacenter that the request named, if any.
     #[must_use]
     pub fn is_from_other_datacenter(&self, asked: Option<&str>, own: &str) -> bool {
         match self {
@@ -409,14 +421,15 @@ impl Response {
         }
     }
 
-    /// Calls [`is_from_other_datacenter`](Self::is_from_other_datacenter), under its released name.
+    /// An alias of [`is_from_other_datacenter`](Self::is_from_other_datacenter), kept for compatibility with released
+    /// versions.
     #[doc(hidden)]
     #[must_use]
     pub fn is_of_another(&self, asked: Option<&str>, own: &str) -> bool {
         self.is_from_other_datacenter(asked, own)
     }
 
-    /// Returns the metadata of a read, so that results can be compared without it.
+    /// Returns a mutable reference to a read's metadata, so that callers can reset it before comparing results.
     pub fn meta_mut(&mut self) -> Option<&mut ReadMeta> {
         match self {
             Self::KvEntries(Read { meta, .. })
@@ -440,8 +453,8 @@ impl Response {
         }
     }
 
-    /// Returns whether the result consists of the store's own rows, which take no memory besides. What another agent has sent
-    /// does not. Nor do entries of keys, which are made for each read.
+    /// Returns whether the result shares its rows with the store and therefore needs no extra memory. A result from
+    /// another agent does not share its rows. KV entries are not shared either, because they are built for each read.
     #[must_use]
     pub fn shares_rows(&self) -> bool {
         let holders = match self {
@@ -456,7 +469,7 @@ impl Response {
         holders.is_some_and(|holders| holders > 1)
     }
 
-    /// Gives nodes and services the addresses at which other datacenters reach them (`translate_wan_addrs`).
+    /// Replaces the addresses of nodes and services with their WAN addresses (`translate_wan_addrs`).
     pub fn use_wan_addresses(&mut self) {
         let translate = |node: &mut Arc<catalog::Node>| {
             let outer = node.tagged_addresses.as_ref().and_then(|addresses| addresses.get("wan")).cloned();
@@ -500,13 +513,13 @@ impl Response {
         }
     }
 
-    /// Calls [`use_wan_addresses`](Self::use_wan_addresses), under its released name.
+    /// An alias of [`use_wan_addresses`](Self::use_wan_addresses), kept for compatibility with released versions.
     #[doc(hidden)]
     pub fn use_outer_addresses(&mut self) {
         self.use_wan_addresses();
     }
 
-    /// Returns whether this is so much that a thread which serves others, too, should not convert it.
+    /// Returns whether the response is too large to serialize on a thread that also serves other requests.
     #[must_use]
     pub fn is_long(&self) -> bool {
         match self {
@@ -520,7 +533,7 @@ impl Response {
         }
     }
 
-    /// Returns the number of the store's rows in the result; `None` if it does not consist of rows.
+    /// Returns the number of store rows in the result, or `None` if the result does not consist of rows.
     pub(crate) fn rows(&self) -> Option<usize> {
         Some(match self {
             Self::KvEntries(read) => read.value.len(),
@@ -556,7 +569,7 @@ mod tests {
     use catalog::{Node, Service};
 
     #[test]
-    fn outer_addresses_are_the_same_in_every_list() {
+    fn wan_addresses_are_translated_in_every_response_type() {
         let tagged = BTreeMap::from([("wan".to_owned(), "192.0.2.1".to_owned())]);
         let node = Arc::new(Node { address: "10.0.0.1".to_owned(), tagged_addresses: Some(tagged), ..Node::default() });
         let outer = catalog::ServiceAddress { address: "192.0.2.2".to_owned(), port: 8080 };

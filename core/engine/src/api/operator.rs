@@ -1,4 +1,4 @@
-//! Operations on the cluster itself, for its operators (`operator-http.txt`): Raft's members and autopilot.
+//! Administrative operations on the cluster, covering raft membership and autopilot (see `operator-http.txt`).
 
 use std::net::SocketAddr;
 
@@ -9,18 +9,18 @@ use crate::error::CommitFailure;
 use crate::id::{Index, PeerId, Term};
 use crate::time::Duration;
 
-/// An operation on the cluster itself.
+/// An administrative operation on the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// Returns the members of the Raft configuration. With `?stale` any server answers.
+    /// Returns the members of the Raft configuration. With `?stale`, any server can answer.
     RaftConfiguration {
-        /// The consistency; the read never blocks.
+        /// The consistency mode. The read never blocks.
         read: ReadOptions,
     },
     /// Removes a server from the Raft configuration.
     RemovePeer(Peer),
-    /// Adds a server to the Raft configuration, as a non-voter at first, or updates its address. Agents make this call
-    /// as they discover each other; there is no such call over HTTP.
+    /// Adds a server to the Raft configuration as a non-voter, or updates its address. Agents send this request when
+    /// they discover each other. The request is not available over HTTP.
     AddPeer {
         /// The server's stable ID.
         id: PeerId,
@@ -29,45 +29,46 @@ pub enum Request {
     },
     /// Transfers leadership.
     TransferLeader {
-        /// The transfer target; if absent, the most up-to-date server.
+        /// The server to transfer to. `None` selects the most up-to-date server.
         to: Option<PeerId>,
     },
-    /// Returns the settings of autopilot.
+    /// Returns the autopilot settings.
     AutopilotConfiguration {
-        /// The consistency; the read never blocks.
+        /// The consistency mode. The read never blocks.
         read: ReadOptions,
     },
-    /// Replaces the settings of autopilot.
+    /// Replaces the autopilot settings.
     SetAutopilotConfiguration {
-        /// The new settings, all of them.
+        /// The complete new settings.
         settings: Autopilot,
-        /// `?cas=`: the modify index that the current settings must have.
+        /// The modify index that the current settings must have (`?cas=`).
         cas: Option<Index>,
     },
     /// Returns the health of the servers.
     AutopilotHealth,
-    /// Counts what the catalog has.
+    /// Counts the nodes, services and instances in the catalog.
     Usage {
-        /// Consistency.
+        /// The consistency mode.
         read: ReadOptions,
     },
-    /// Returns the recent activity that the answering server has recorded. Needs no `operator` rule: the result is filtered.
+    /// Returns the recent activity that the responding server has recorded. The request needs no `operator` permission,
+    /// because the result includes only data that the caller's token may read.
     Activity {
         /// The maximum number of events.
         events: usize,
-        /// Whether to return the times of the failing checks.
+        /// Whether to also return the time at which each failing check entered its current status.
         with_failing: bool,
-        /// The consistency; the read never blocks.
+        /// The consistency mode. The read never blocks.
         read: ReadOptions,
     },
 }
 
-/// A server, as an operator names it.
+/// An operator's reference to a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Peer {
-    /// The server's address, as the operator wrote it.
+    /// The server's address, as unparsed input.
     Address(String),
-    /// The server's stable ID, as the operator wrote it.
+    /// The server's stable ID, as unparsed input.
     Id(String),
 }
 
@@ -76,7 +77,7 @@ pub enum Peer {
 pub struct RaftConfiguration {
     /// All members.
     pub servers: Vec<RaftServer>,
-    /// The index of the log entry with this configuration. It may not be committed yet.
+    /// The index of the log entry that holds this configuration. The entry may not be committed yet.
     pub index: Index,
 }
 
@@ -85,7 +86,7 @@ pub struct RaftConfiguration {
 pub struct RaftServer {
     /// The server's stable ID.
     pub id: PeerId,
-    /// The server's node name; `None` if unknown.
+    /// The server's node name, or `None` if it is unknown.
     pub node: Option<String>,
     /// The address at which peers reach the server.
     pub address: SocketAddr,
@@ -95,20 +96,20 @@ pub struct RaftServer {
     pub voter: bool,
 }
 
-/// The settings of autopilot, which manages the servers on the leader.
+/// The settings of autopilot. Autopilot runs on the leader and manages the set of servers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Autopilot {
-    /// Whether a dead server is removed once another can replace it.
+    /// Whether a dead server is removed once another server can replace it.
     pub cleanup_dead_servers: bool,
-    /// The longest time since the last contact with the leader at which a server is healthy.
+    /// How long a server may go without contact with the leader and still count as healthy.
     pub last_contact_threshold: Duration,
-    /// The largest number of missing log entries at which a server is healthy.
+    /// The maximum lag of a healthy server, in log entries.
     pub max_trailing_logs: u64,
     /// How long a new server must be healthy before it becomes a voter.
     pub server_stabilization_time: Duration,
-    /// The index at which the settings were first written; 0 if never.
+    /// The index at which the settings were first written, or 0 if they have never been written.
     pub create_index: Index,
-    /// The index at which the settings were last written; 0 if never.
+    /// The index at which the settings were last written, or 0 if they have never been written.
     pub modify_index: Index,
 }
 
@@ -130,16 +131,17 @@ impl Default for Autopilot {
 pub struct Health {
     /// Whether all servers are healthy.
     pub healthy: bool,
-    /// The number of voters that may fail before the healthy ones are no quorum.
+    /// The number of voters that can fail without the cluster losing its quorum.
     pub failure_tolerance: usize,
     /// The health of each server.
     pub servers: Vec<ServerHealth>,
-    /// The reason why writes fail, if they do.
+    /// The reason why writes are failing, or `None` if they are not failing.
     pub write_failure: Option<CommitFailure>,
 }
 
 impl Health {
-    /// Returns what clients can expect of writes. `lictor status`, the UI and the metrics all show this verdict.
+    /// Returns whether writes are working, at risk or failing. `lictor status`, the UI and the metrics all show this
+    /// result.
     #[must_use]
     pub fn writes(&self) -> Writes {
         let voters = self.servers.iter().filter(|server| server.voter);
@@ -153,20 +155,20 @@ impl Health {
     }
 }
 
-/// The state of writes in a cluster with a leader.
+/// The availability of writes in a cluster that has a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Writes {
     /// A quorum of the voters is healthy.
     Working,
-    /// The healthy voters are no quorum, so writes may stall.
+    /// The healthy voters do not form a quorum, so writes may stall.
     AtRisk,
     /// The leader cannot commit.
     Failing,
 }
 
-/// The reason why a server is not healthy. The text describes the server.
+/// The reason why a server is unhealthy. The `Display` text is a short phrase about the server, such as `lagging`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Problem {
@@ -176,16 +178,16 @@ pub enum Problem {
     /// The server's disk has no space for the log.
     #[error("out of disk space")]
     DiskFull,
-    /// The server's disk hangs or is too slow. A follower before protocol 10 reports a full disk this way, too.
+    /// The server's disk is stalled or too slow. Followers older than protocol 10 also report a full disk this way.
     #[error("slowed by its disk")]
     DiskSlow,
-    /// The server answers, but has taken none of the entries that it lacks for seconds.
+    /// The server responds, but its log is behind. It has not accepted any entries for several seconds.
     #[error("not replicating")]
     NotReplicating,
-    /// The server lacks more entries than [`Autopilot::max_trailing_logs`].
+    /// The server lags by more than [`Autopilot::max_trailing_logs`] entries.
     #[error("lagging")]
     Lagging,
-    /// The server leads and cannot commit.
+    /// The server is the leader but cannot commit entries.
     #[error("unable to commit")]
     CannotCommit,
 }
@@ -195,7 +197,7 @@ pub enum Problem {
 pub struct ServerHealth {
     /// The server's stable ID.
     pub id: PeerId,
-    /// The server's node name; `None` if unknown.
+    /// The server's node name, or `None` if it is unknown.
     pub node: Option<String>,
     /// The address at which peers reach the server.
     pub address: SocketAddr,
@@ -207,15 +209,15 @@ pub struct ServerHealth {
     pub healthy: bool,
     /// Whether the server has been silent for so long that it counts as dead.
     pub dead: bool,
-    /// The time since the server's last contact with the leader; zero on the leader itself.
+    /// The time since the server's last contact with the leader. It is zero for the leader itself.
     pub last_contact: Duration,
-    /// The term of the last entry that the server is known to have.
+    /// The term of the server's last known log entry.
     pub last_term: Term,
-    /// The index of the last entry that the server is known to have.
+    /// The index of the server's last known log entry.
     pub last_index: Index,
-    /// How long `healthy` has had its value.
+    /// The time since `healthy` last changed.
     pub stable_for: Duration,
-    /// The reason why the server is not healthy. A leader before protocol 10 gives none.
+    /// The reason why the server is unhealthy. Leaders older than protocol 10 report no reason.
     pub problem: Option<Problem>,
 }
 
@@ -224,10 +226,10 @@ pub struct ServerHealth {
 pub struct Usage {
     /// The number of nodes.
     pub nodes: usize,
-    /// The number of names of services.
+    /// The number of distinct service names.
     pub services: usize,
-    /// The number of their instances.
+    /// The number of service instances.
     pub instances: usize,
-    /// The number of instances that are servers.
+    /// The number of instances of the built-in `consul` service. Each server provides one instance.
     pub servers: usize,
 }

@@ -1,4 +1,4 @@
-//! Prepared queries: stored queries for a service that clients execute by name (`/v1/query`).
+//! Prepared queries, which are stored service lookups that clients execute by name (`/v1/query`).
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use super::catalog::Meta;
 use super::{ReadOptions, health};
 use crate::id::Index;
 
-/// What [`Service::near`] calls the node with the address of the client.
+/// The special value of [`Service::near`] that selects the node with the client's IP address.
 pub const THIS_CLIENT: &str = "_ip";
 
 /// A prepared query.
@@ -18,17 +18,18 @@ pub const THIS_CLIENT: &str = "_ip";
 pub struct Query {
     /// The ID, generated when the query is created.
     pub id: Uuid,
-    /// A name by which the query can be executed too; empty for none. It is unique, and never the ID of another query.
+    /// An optional name. Clients can execute the query by this name as well as by its ID. The name must be unique, and
+    /// must differ from the IDs of other queries.
     pub name: String,
-    /// The session whose end deletes the query, as the client gave it; empty for none.
+    /// An optional session ID, as the client sent it. The query is deleted when that session ends.
     pub session: String,
-    /// The token to execute the query with; if empty, that of the caller.
+    /// The token with which the query is executed. If it is empty, the caller's token is used.
     pub token: String,
-    /// How the query stands for many, if it is a template.
+    /// The template settings. A template lets one query serve many names.
     pub template: Template,
     /// The service to look up.
     pub service: Service,
-    /// The TTL of DNS answers, in Go's notation; if empty, the agent's setting.
+    /// The TTL of DNS responses, in Go's duration format. If it is empty, the agent's setting is used.
     pub dns_ttl: String,
     /// The index at which the query was created.
     pub create_index: Index,
@@ -47,12 +48,12 @@ impl Query {
 /// The template part of a query.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Template {
-    /// Empty for a plain query, or `name_prefix_match`: the template applies to all names that begin with its own; the
-    /// longest such template wins.
+    /// The template type: `name_prefix_match`, or empty for a plain query. A template applies to every name that starts
+    /// with the template's name. If several templates apply, the longest match wins.
     pub kind: String,
-    /// A regular expression whose groups `${match(N)}` refers to; empty for none.
+    /// An optional regular expression whose capture groups are available as `${match(N)}`.
     pub regexp: String,
-    /// Whether tags that are empty once their variables are filled in are dropped.
+    /// Whether to drop tags that are empty after variable substitution.
     pub remove_empty_tags: bool,
 }
 
@@ -61,30 +62,32 @@ pub struct Template {
 pub struct Service {
     /// The service's name.
     pub service: String,
-    /// Other datacenters to ask if this one has no instance.
+    /// The datacenters to query if the local datacenter has no instances.
     pub failover: Failover,
-    /// Whether instances with a warning are left out too; critical ones always are.
+    /// Whether to exclude instances with a warning. Critical instances are always excluded.
     pub only_passing: bool,
-    /// The node to sort by distance from; `_agent` for the receiving agent; empty for no order.
+    /// Sorts the results by distance from this node. `_agent` refers to the receiving agent, and an empty string
+    /// disables sorting.
     pub near: String,
-    /// Tags that instances must have, or must not have if prefixed with `!`; `None` if not given.
+    /// The tags that instances must have. A tag prefixed with `!` must be absent. `None` if the client omitted the
+    /// field.
     pub tags: Option<Vec<String>>,
-    /// Metadata that an instance's node must have, all of it.
+    /// The required metadata of an instance's node. All pairs must match.
     pub node_meta: Meta,
-    /// Metadata that an instance must have, all of it.
+    /// The required metadata of an instance. All pairs must match.
     pub service_meta: Meta,
-    /// The IDs of checks that do not count.
+    /// The IDs of the checks to ignore.
     pub ignored_checks: Vec<String>,
-    /// Whether only instances in the service mesh are wanted, of which there are none.
+    /// Whether to return only instances in the service mesh. Lictor has no service mesh, so no instance matches.
     pub connect: bool,
 }
 
-/// The datacenters to ask if this one has no instance.
+/// The datacenters to query if the local datacenter has no instances.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failover {
-    /// The number of nearest datacenters to ask.
+    /// The number of nearest datacenters to query first.
     pub nearest_n: i64,
-    /// Datacenters to ask after those; `None` if not given.
+    /// The datacenters to query after the nearest ones. `None` if the client omitted the field.
     pub datacenters: Option<Vec<String>>,
 }
 
@@ -95,59 +98,60 @@ pub enum Request {
     Create(Box<Query>),
     /// Replaces a query.
     Update {
-        /// The ID, as the client gave it.
+        /// The query's ID, as unparsed client input.
         id: String,
         /// The new query. Its ID and indexes are ignored.
         query: Box<Query>,
     },
     /// Deletes a query.
     Delete {
-        /// The ID, as the client gave it.
+        /// The query's ID, as unparsed client input.
         id: String,
     },
     /// Reads one query.
     Get {
-        /// The ID, as the client gave it.
+        /// The query's ID, as unparsed client input.
         id: String,
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
     /// Lists all queries.
     List {
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
-    /// Executes a query. Never blocks.
+    /// Executes a query. This request never blocks.
     Execute {
-        /// The query's ID or name, or a name that a template applies to.
+        /// The query's ID or name, or a name that matches a template.
         name: String,
-        /// `?limit=`: the maximum number of instances; 0 for all.
+        /// The maximum number of instances (`?limit=`), or 0 for no limit.
         limit: usize,
-        /// `?near=`: takes precedence over [`Service::near`].
+        /// Overrides [`Service::near`] (`?near=`).
         near: Option<String>,
-        /// The agent that `_agent` stands for. Filled in by the agent that receives the call.
+        /// The node name that `_agent` refers to. The receiving agent fills it in.
         agent: String,
-        /// The address that [`THIS_CLIENT`] stands for, if it is known.
+        /// The address that [`THIS_CLIENT`] refers to, if known.
         client: Option<IpAddr>,
-        /// The consistency.
+        /// The consistency mode.
         read: ReadOptions,
     },
-    /// Executes a query of another datacenter, which has found nothing there. Servers ask each other that.
+    /// Executes a query on behalf of a remote datacenter. During a failover, a server sends this request to another
+    /// datacenter because its own datacenter has no matching instances.
     Remote {
-        /// The query, with all its variables filled in.
+        /// The query, with all variables substituted.
         query: Box<Query>,
-        /// As for [`Request::Execute`].
+        /// The maximum number of instances, or 0 for no limit.
         limit: usize,
-        /// The consistency.
+        /// The consistency mode.
         read: ReadOptions,
     },
-    /// Returns the query that would be executed. Never blocks.
+    /// Returns the query that would be executed for a name. This request never blocks.
     Explain {
-        /// As for [`Request::Execute`].
+        /// The query's ID or name, or a name that matches a template.
         name: String,
-        /// As for [`Request::Execute`].
+        /// The node name that `_agent` refers to. The receiving agent fills it in.
         agent: String,
-        /// The consistency.
+        /// The consistency mode.
         read: ReadOptions,
     },
 }
@@ -159,13 +163,13 @@ pub struct ExecutedQuery {
     pub service: String,
     /// The instances that were found.
     pub instances: Vec<health::Instance>,
-    /// See [`Query::dns_ttl`].
+    /// The TTL of DNS responses (see [`Query::dns_ttl`]).
     pub dns_ttl: String,
-    /// The datacenter in which they were found.
+    /// The datacenter in which the instances were found.
     pub datacenter: String,
-    /// The number of other datacenters that were asked.
+    /// The number of remote datacenters that were queried.
     pub failovers: usize,
 }
 
-/// Queries, shared with the store they were read from.
+/// A list of queries, which are shared with the store.
 pub type Queries = Vec<Arc<Query>>;

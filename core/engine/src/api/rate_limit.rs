@@ -1,21 +1,21 @@
-//! Settings that limit the rate of requests.
+//! The settings for request rate limits.
 
 use serde::{Deserialize, Serialize};
 
 use crate::time::Duration;
 
-/// The rate and the size of a token bucket.
+/// The refill rate and capacity of a token bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Rate {
-    /// The time in which the bucket gains one token.
+    /// The time it takes to refill one token.
     pub interval: Duration,
-    /// The number of tokens in a full bucket. With 0, every request exceeds the rate.
+    /// The capacity of the bucket. With a capacity of 0, every request exceeds the limit.
     pub burst: u32,
 }
 
 impl Rate {
-    /// Returns a rate of `per_second` requests per second on average, of which `burst` may arrive at once.
+    /// Creates a limit of `per_second` requests per second on average, with bursts of up to `burst` requests.
     #[must_use]
     pub fn new(per_second: f64, burst: u32) -> Self {
         Self { interval: Duration::try_from_secs_f64(per_second.recip()).unwrap_or(Duration::MAX), burst }
@@ -26,11 +26,13 @@ impl Rate {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RateLimits {
-    /// The limit on requests from a client agent to the servers (`limits.rpc_rate`). Servers ignore it.
+    /// The rate limit on requests from a client agent to the servers (`limits.rpc_rate`). Servers ignore this setting.
     pub client: Option<Rate>,
-    /// The limit on reads that a server receives (`limits.request_limits.read_rate`). Client agents ignore it.
+    /// The rate limit on reads that a server receives (`limits.request_limits.read_rate`). Client agents ignore this
+    /// setting.
     pub reads: Option<Rate>,
-    /// The limit on writes that a server receives (`limits.request_limits.write_rate`). Client agents ignore it.
+    /// The rate limit on writes that a server receives (`limits.request_limits.write_rate`). Client agents ignore this
+    /// setting.
     pub writes: Option<Rate>,
     /// Whether a server only counts the requests that exceed its limits, instead of rejecting them.
     pub is_permissive: bool,

@@ -8,33 +8,34 @@ use super::filter::{Criteria, Filter};
 use super::{Call, Consistency, Error, Reply, Response};
 use crate::time::Duration;
 
-/// A read whose result is filtered, or may be only so stale.
+/// A read with a filter, a bound on staleness, or both.
 ///
-/// The reply is that of the inner request, or [`Response::Refetched`]. A blocking query wakes only when its filtered result changes.
+/// The reply is the inner request's reply, or [`Response::Refetched`]. A blocking query wakes only when its filtered
+/// result changes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Request {
-    /// The read itself.
+    /// The inner read.
     pub request: super::Request,
     pub(crate) filter: Option<Arc<Filter>>,
     max_stale: Option<Duration>,
 }
 
 impl Request {
-    /// Wraps a read, which behaves as before until a filter or a bound is added.
+    /// Wraps a read. The wrapper has no effect until a filter or a staleness bound is added.
     #[must_use]
     pub fn new(request: impl Into<super::Request>) -> Self {
         Self { request: request.into(), filter: None, max_stale: None }
     }
 
-    /// Returns only the records that meet the criteria.
+    /// Restricts the result to the records that match `criteria`.
     #[must_use]
     pub fn with_filter(self, criteria: Criteria) -> Self {
         Self { filter: Some(Arc::new(Filter::new(criteria, &self.request))), ..self }
     }
 
-    /// Lets any server answer that has heard from the leader within `bound`. Otherwise the leader answers, without blocking.
-    /// The bound has no effect on a [`Consistency::Consistent`] read.
+    /// Sets a bound on staleness. Any server may answer if it has heard from the leader within `bound`. Otherwise the
+    /// leader answers, without blocking. The bound has no effect on a [`Consistency::Consistent`] read.
     #[must_use]
     pub fn with_max_stale(mut self, bound: Duration) -> Self {
         if let Some(read) = self.request.read_options_mut().filter(|read| read.consistency != Consistency::Consistent) {
@@ -56,7 +57,8 @@ impl Request {
         self.max_stale
     }
 
-    /// Returns whether agents send this request to each other: a filtered read of the catalog, without a bound.
+    /// Returns whether agents may forward this request to each other. The request must be a filtered read of the
+    /// catalog, and must have no staleness bound.
     pub(crate) fn is_forwardable(&self) -> bool {
         self.max_stale.is_none() && is_filtered_by_servers(&self.request)
     }
@@ -64,7 +66,7 @@ impl Request {
     /// Compiles the filter expression, which may take milliseconds. Clones of this request share the result.
     ///
     /// # Errors
-    /// Fails if the expression is malformed, or does not fit the fields of the records.
+    /// Fails if the expression is malformed or does not match the fields of the records.
     pub fn validate(&self) -> Result<(), Error> {
         self.filter.as_deref().map_or(Ok(()), Filter::validate)
     }
@@ -76,19 +78,20 @@ impl From<Request> for super::Request {
     }
 }
 
-/// The filter and the bound of a call whose inner request is being served.
+/// The filter and staleness bound of a call. The agent keeps them while it serves the call's inner request.
 #[derive(Clone, Debug)]
 pub(crate) struct Refinement {
     filter: Option<Arc<Filter>>,
     max_stale: Option<Duration>,
-    /// The datacenter of the records.
+    /// The datacenter that the records come from.
     datacenter: String,
-    /// Whether the leader was asked, because the first answer was too stale.
+    /// Whether the read was retried on the leader because the first response was too stale.
     pub(crate) is_refetched: bool,
 }
 
 impl Refinement {
-    /// Replaces a refined request in a call with its inner request, and returns the rest. `own` is the agent's datacenter.
+    /// Unwraps a refined request: leaves the inner request in `call`, and returns the filter and staleness bound. `own`
+    /// is the local datacenter.
     pub(crate) fn take(call: &mut Call, own: &str) -> Option<Box<Self>> {
         let super::Request::Refined(refined) = &call.request else { return None };
         let Request { request, filter, max_stale } = Request::clone(refined);
@@ -101,14 +104,16 @@ impl Refinement {
         self.filter.is_some()
     }
 
-    /// Adds the filter to a request that is forwarded, if it is a read that a server filters. The bound stays with this agent.
+    /// Adds the filter to a forwarded request if servers can filter that type of read. The staleness bound is not
+    /// forwarded, because this agent checks the bound itself.
     pub(crate) fn add_filter_to(&self, request: &mut super::Request) {
         if self.has_filter() && is_filtered_by_servers(request) {
             *request = Request { filter: self.filter.clone(), ..Request::new(request.clone()) }.into();
         }
     }
 
-    /// Returns whether a reply comes from a server that has been without a leader for longer than the bound.
+    /// Returns whether a reply is too stale. This is the case if the responding server has not heard from the leader
+    /// within the staleness bound.
     pub(crate) fn is_too_stale(&self, reply: &mut Reply) -> bool {
         let last_contact = reply.as_mut().ok().and_then(last_contact);
         self.max_stale.zip(last_contact).is_some_and(|(bound, last_contact)| last_contact > bound)
@@ -122,7 +127,7 @@ impl Refinement {
         self.filter.as_ref().map_or(Ok(()), |filter| filter.apply(response, &self.datacenter))
     }
 
-    /// Converts the reply to the inner request into the reply to the call.
+    /// Applies the filter to the inner request's reply, and returns the final reply to the call.
     pub(crate) fn finish(&self, reply: Reply) -> Reply {
         let mut response = reply?;
         self.filter(&mut response)?;
@@ -135,7 +140,8 @@ fn is_filtered_by_servers(request: &super::Request) -> bool {
     matches!(request, Catalog(_) | Health(_) | Coordinate(_)) && request.read_options().is_some()
 }
 
-/// Returns for how long the server that answered a read had not heard from the leader.
+/// Returns how long the responding server had gone without contact with the leader, or `None` if the response has no
+/// read metadata.
 fn last_contact(response: &mut Response) -> Option<Duration> {
     let meta = match response {
         Response::Executed(read) => &read.meta,

@@ -1,7 +1,8 @@
-//! Weights and tagged addresses, which few services have.
+//! The rarely used details of a service (weights and tagged addresses), and the binary encoding of services.
 //!
-//! Format version 1 has no place for them. So services are encoded as there, except that one with details has another value in place of
-//! the flag `enable_tag_override`, and the details behind it.
+//! Version 1 of the format has no fields for the details. A service without details is encoded exactly as in version 1.
+//! If a service has details, its `enable_tag_override` flag is encoded as one of two additional values, and the details
+//! follow the flag.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +11,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::agent::ServiceDefinition;
 use super::catalog::Service;
 
-/// The weights of a service's instance in DNS answers (SRV), by its health.
+/// The weights of a service instance in DNS SRV records. The instance's health determines which weight applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Weights {
     /// The weight while all checks pass.
     pub passing: i64,
-    /// The weight while a check warns.
+    /// The weight while a check has the status `warning`.
     pub warning: i64,
 }
 
@@ -25,7 +26,7 @@ impl Default for Weights {
     }
 }
 
-/// An address at which a service is reached from elsewhere.
+/// An additional address at which a service is reachable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceAddress {
     /// The IP address or host name.
@@ -34,17 +35,17 @@ pub struct ServiceAddress {
     pub port: i64,
 }
 
-/// What few services have.
+/// The rarely used fields of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceDetails {
-    /// The weights in DNS answers.
+    /// The weights for DNS responses.
     pub weights: Weights,
-    /// Further addresses by their type (`lan`, `wan`).
+    /// Additional addresses, keyed by type (`lan`, `wan`).
     pub tagged_addresses: BTreeMap<String, ServiceAddress>,
 }
 
 impl Service {
-    /// Returns a text that changes whenever the service does.
+    /// Returns a hash of the service's contents, which changes whenever the service changes.
     #[must_use]
     pub fn content_hash(&self) -> String {
         let hash = uuid::Uuid::new_v5(&uuid::Uuid::NAMESPACE_OID, &lictor_base::codec::encode(self));
@@ -53,7 +54,7 @@ impl Service {
 }
 
 impl ServiceDetails {
-    /// Returns the details of a service, `None` if they say nothing.
+    /// Creates the details of a service. Returns `None` if all values are the defaults.
     #[must_use]
     pub fn of(weights: Weights, tagged_addresses: BTreeMap<String, ServiceAddress>) -> Option<Box<Self>> {
         let details = Self { weights, tagged_addresses };
@@ -61,7 +62,8 @@ impl ServiceDetails {
     }
 }
 
-/// The flag `enable_tag_override` of format version 1, whose two values are the first two variants, and the details.
+/// The encoded form of `enable_tag_override` and the details. The first two variants encode like the `bool` in version
+/// 1 of the format.
 #[derive(Serialize, Deserialize)]
 enum Flag<D> {
     Off,
@@ -92,7 +94,7 @@ impl Flag<Box<ServiceDetails>> {
     }
 }
 
-/// Implements the encoding of a type with the given fields, in this order.
+/// Implements `Serialize` and `Deserialize` for a type, encoding the given fields in order.
 macro_rules! encoded {
     ($type:ident { $($before:ident),+ } flag { $($after:ident),+ }) => {
         impl Serialize for $type {

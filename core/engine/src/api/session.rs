@@ -1,8 +1,14 @@
 //! Sessions, which hold locks (`http-api.txt`, "Session").
 //!
-//! A session belongs to a node. It ends when it is destroyed, when it is not renewed for twice its TTL, when one of its
-//! checks becomes critical or is deregistered, or when its node is deregistered. Then each key that it holds is
-//! released or deleted, and nobody can lock that key for [`Session::lock_delay`].
+//! A session belongs to a node. The session ends in any of these cases:
+//!
+//! - It is destroyed.
+//! - It is not renewed within twice its TTL.
+//! - One of its checks becomes critical or is deregistered.
+//! - Its node is deregistered.
+//!
+//! When the session ends, each key that it holds is released or deleted. Those keys cannot be locked again until
+//! [`Session::lock_delay`] has passed.
 
 use std::fmt;
 
@@ -12,10 +18,10 @@ use super::ReadOptions;
 use crate::id::{Index, SessionId};
 use crate::time::Duration;
 
-/// The longest lock delay. Longer ones are reduced to it.
+/// The maximum lock delay. Longer delays are capped at this value.
 pub const MAX_LOCK_DELAY: Duration = Duration::from_secs(60);
 
-/// The lock delay of sessions that specify none.
+/// The default lock delay.
 pub const DEFAULT_LOCK_DELAY: Duration = Duration::from_secs(15);
 
 /// A session.
@@ -23,27 +29,29 @@ pub const DEFAULT_LOCK_DELAY: Duration = Duration::from_secs(15);
 pub struct Session {
     /// The ID, generated when the session is created.
     pub id: SessionId,
-    /// A name for people; need not be unique.
+    /// A human-readable name, which need not be unique.
     pub name: String,
     /// The node that the session belongs to.
     pub node: String,
-    /// The IDs of the node's checks that the session depends on, as the client gave them.
+    /// The IDs of the checks that the session depends on, as the client sent them.
     pub checks: Vec<String>,
-    /// How long a key that the session held when it ended cannot be locked. At most [`MAX_LOCK_DELAY`].
+    /// The lock delay. After the session ends, its keys cannot be locked again for this long. The delay is at most
+    /// [`MAX_LOCK_DELAY`].
     pub lock_delay: Duration,
-    /// What happens to the session's keys when it ends.
+    /// The action to take on the session's keys when the session ends.
     pub behavior: Behavior,
-    /// The session ends if it is not renewed for twice this time. Without a TTL it needs no renewal.
+    /// The session's TTL. The session ends if it is not renewed within twice this time. A session without a TTL needs
+    /// no renewal.
     pub ttl: Ttl,
     /// The index at which the session was created. A session never changes afterwards.
     pub create_index: Index,
-    /// The checks as today's clients name them; `None` if all are checks of the node.
+    /// The checks, split into the lists that current Consul clients use. `None` if all checks are node checks.
     pub check_lists: Option<CheckLists>,
 }
 
 #[cfg(test)]
 impl Session {
-    /// Returns a session without any options.
+    /// Returns a minimal session for tests.
     pub(crate) fn plain() -> Self {
         Self {
             id: SessionId(uuid::Uuid::nil()),
@@ -59,18 +67,18 @@ impl Session {
     }
 }
 
-/// What happens to the keys that a session holds when it ends.
+/// What happens to a session's keys when the session ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Behavior {
     /// The keys are released.
     #[default]
     Release,
-    /// The keys are deleted: such keys are called ephemeral.
+    /// The keys are deleted, which makes them ephemeral.
     Delete,
 }
 
 impl Behavior {
-    /// Parses the name of a behavior; an empty one is the default. Returns `None` for an unknown one.
+    /// Parses the name of a behavior. An empty name selects the default. Returns `None` for an unknown name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         match name {
@@ -90,48 +98,50 @@ impl fmt::Display for Behavior {
     }
 }
 
-/// A time to live, as text and as a number.
+/// A time to live, in both its original and its parsed form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ttl {
-    /// The client's text in Go's notation, shown as it was given.
+    /// The TTL as the client wrote it, in Go's duration format. This text is echoed back unchanged.
     pub text: String,
-    /// Nanoseconds; 0 for none. Values out of bounds are rejected.
+    /// The TTL in nanoseconds, or 0 for no TTL. Out-of-range values are rejected.
     pub nanos: i64,
 }
 
 impl Ttl {
-    /// Returns the time to live; `None` if there is none.
+    /// Returns the time to live, or `None` if there is none.
     #[must_use]
     pub fn duration(&self) -> Option<Duration> {
         u64::try_from(self.nanos).ok().filter(|nanos| *nanos > 0).map(Duration::from_nanos)
     }
 }
 
-/// The definition of a session as the client gave it, not yet validated.
+/// An unvalidated session definition from a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewSession {
-    /// A name for people.
+    /// A human-readable name.
     pub name: String,
-    /// The node that the session is to belong to; if absent, the receiving agent's.
+    /// The node that the session belongs to. `None` selects the receiving agent's node.
     pub node: Option<String>,
-    /// See [`Session::checks`]; if absent, [`SERF_CHECK_ID`](super::health::SERF_CHECK_ID) alone.
+    /// The IDs of the checks that the session depends on (see [`Session::checks`]). With `None`, the session depends
+    /// only on [`SERF_CHECK_ID`](super::health::SERF_CHECK_ID).
     pub checks: Option<Vec<String>>,
     /// See [`Session::lock_delay`].
     pub lock_delay: Duration,
-    /// The name of a [`Behavior`], or empty.
+    /// The name of a [`Behavior`], or an empty string for the default.
     pub behavior: String,
     /// See [`Session::ttl`].
     pub ttl: Ttl,
-    /// The checks as today's clients name them; `None` if all are checks of the node.
+    /// The checks, split into the lists that current Consul clients use. `None` if all checks are node checks.
     pub check_lists: Option<CheckLists>,
 }
 
-/// The lists in which a client has named the checks of a session. They are only shown: [`Session::checks`] has all that count.
+/// A session's checks, split into the lists that the client sent. The lists are only for display. [`Session::checks`]
+/// determines which checks the session depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckLists {
-    /// `NodeChecks`.
+    /// The contents of the `NodeChecks` field.
     pub node: Vec<String>,
-    /// `ServiceChecks`.
+    /// The contents of the `ServiceChecks` field.
     pub service: Vec<String>,
 }
 
@@ -149,17 +159,17 @@ impl Default for NewSession {
     }
 }
 
-/// An operation on sessions. IDs are the text that the client gave.
+/// An operation on sessions. Session IDs are unparsed client input.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     /// Creates a session.
     Create(NewSession),
-    /// Destroys a session. A session that does not exist is no error.
+    /// Destroys a session. Destroying a nonexistent session is not an error.
     Destroy {
         /// The session's ID.
         id: String,
     },
-    /// Renews a session with a TTL. Writes nothing to the log.
+    /// Renews a session that has a TTL, without writing to the log.
     Renew {
         /// The session's ID.
         id: String,
@@ -168,19 +178,19 @@ pub enum Request {
     Info {
         /// The session's ID.
         id: String,
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
     /// Lists the sessions of a node.
     Node {
         /// The node's name.
         node: String,
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
     /// Lists all sessions.
     List {
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
 }

@@ -10,114 +10,118 @@ use uuid::Uuid;
 use super::ReadOptions;
 use crate::id::{Index, Term};
 
-/// An operation on the replicated state as a whole.
+/// An operation on snapshots of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// Returns a copy of the state. Any server can make one: without `?stale`, a follower first asks the leader for its
-    /// index, and waits until it has applied the log up to there.
+    /// Returns a snapshot of the state. Any server can create one. Without `?stale`, a follower first requests the
+    /// leader's index and waits until it has applied the log up to that index.
     Save {
-        /// The consistency; the read never blocks.
+        /// The consistency mode. The read never blocks.
         read: ReadOptions,
     },
-    /// Reads a copy of the state piece by piece, on an agent that has no state of its own, or of another datacenter. The leader
-    /// keeps the copy as long as somebody reads it.
+    /// Downloads a snapshot in chunks, for client agents and remote datacenters. The leader keeps the snapshot as long
+    /// as the download is active.
     Read {
-        /// A new ID for each copy. The first piece with it makes the copy.
+        /// A unique ID for the download. The request for the first chunk creates the snapshot.
         id: Uuid,
-        /// The number of the piece: the next one, or the last one again.
+        /// The number of the requested chunk. It must name the next chunk, or the previous chunk in the case of a
+        /// retry.
         number: u32,
-        /// The consistency of the copy; the read never blocks.
+        /// The consistency mode of the snapshot. The read never blocks.
         read: ReadOptions,
     },
-    /// Replaces the state, in steps, as it may be larger than any message or log entry. Nothing changes before the last
-    /// step.
+    /// Performs one step of replacing the state with a snapshot. A restore takes several steps, because a snapshot can
+    /// be larger than any message or log entry. The state does not change before the last step.
     Restore {
-        /// A new ID for each restoration, so that two cannot get mixed up. Steps of the one that was completed last change
-        /// nothing. An ID from [`conditional_id`] also keeps the restore from following a newer one.
+        /// A unique ID that distinguishes this restore from concurrent restores. If the ID belongs to the last
+        /// completed restore, the step is a repeat and has no effect. An ID from [`conditional_id`] also prevents this
+        /// restore from overwriting a newer restore.
         id: Uuid,
-        /// The step.
+        /// The step to perform.
         step: Step,
     },
 }
 
-/// The bits of a conditional ID that hold its generation. The others are the variant of the UUID.
+/// The bits of a conditional ID that hold its generation. The remaining bits hold the UUID variant.
 const GENERATION_MASK: u64 = (1 << 62) - 1;
 
-/// Returns the ID of a restore that fails if another restore has completed after `generation`.
+/// Returns an ID for a conditional restore. Such a restore fails if another restore has completed after the index
+/// `generation`.
 ///
-/// `generation` is the index of any read that the client has made. Ordinary writes do not affect the condition. It is part of the ID, so
-/// every step and every late copy of a step carries it. Servers ignore the condition until protocol 10 is in force.
+/// `generation` is the index returned by any earlier read. Ordinary writes do not affect the condition. The condition
+/// is part of the ID, so every step carries it, including delayed duplicates. Servers ignore the condition until
+/// protocol 10 is active.
 #[must_use]
 pub fn conditional_id(generation: Index, random: u64) -> Uuid {
     let bytes = Uuid::from_u64_pair(random, generation.0.min(GENERATION_MASK)).into_bytes();
     uuid::Builder::from_custom_bytes(bytes).into_uuid()
 }
 
-/// Returns the generation in an ID from [`conditional_id`].
+/// Returns the generation stored in an ID from [`conditional_id`], or `None` for any other ID.
 pub(crate) fn generation_of(id: Uuid) -> Option<Index> {
     (id.get_version() == Some(uuid::Version::Custom)).then(|| Index(id.as_u64_pair().1 & GENERATION_MASK))
 }
 
-/// One step of a restoration.
+/// One step of a restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step {
-    /// Adds the next piece of the image. Pieces are numbered from 0. The first one starts the restoration and ends any
-    /// other.
+    /// Adds the next chunk of the snapshot. Chunk 0 starts the restore and aborts any other restore in progress.
     Piece {
-        /// The piece's number.
+        /// The zero-based number of the chunk.
         number: u32,
-        /// The bytes, as the image had them.
+        /// The chunk's data.
         bytes: Bytes,
     },
-    /// Completes the restoration: from this log entry on, the state is that of the image.
+    /// Completes the restore. The snapshot replaces the state when this log entry is applied.
     Finish {
-        /// The total number of pieces.
+        /// The total number of chunks.
         pieces: u32,
     },
-    /// Aborts the restoration: its pieces can be dropped.
+    /// Aborts the restore and discards its chunks.
     Abort,
 }
 
-/// A piece of a copy that another agent reads.
+/// A chunk of a snapshot that another agent is downloading.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Piece {
-    /// The index of the last log entry in the copy.
+    /// The index of the last log entry in the snapshot.
     pub index: Index,
-    /// The term of that entry.
+    /// The term of the last log entry in the snapshot.
     pub term: Term,
-    /// The bytes. All pieces together have the format of [`crate::snapshot`].
+    /// The chunk's data. The concatenated chunks have the format described in [`crate::snapshot`].
     pub bytes: Bytes,
-    /// Whether no other follows.
+    /// Whether this is the last chunk.
     pub is_last: bool,
 }
 
-/// A copy of the state. It costs nothing until its pieces are read, which any thread may do.
+/// A lazily encoded snapshot of the state. Creating an image is cheap, and any thread may read its chunks.
 #[derive(Clone)]
 pub struct Image {
-    /// The index of the last log entry in the copy.
+    /// The index of the last log entry in the snapshot.
     pub index: Index,
-    /// The term of that entry.
+    /// The term of the last log entry in the snapshot.
     pub term: Term,
     pieces: Arc<dyn Fn() -> Pieces + Send + Sync>,
 }
 
-/// The pieces of an image in order. Their concatenation has the format of [`crate::snapshot`].
+/// An iterator over the chunks of an image. The concatenated chunks have the format described in [`crate::snapshot`].
 pub type Pieces = Box<dyn Iterator<Item = Bytes> + Send>;
 
 impl Image {
-    /// Returns a copy that ends with the entry at `index` of `term`. Each call of `pieces` starts to read it anew.
+    /// Creates an image that ends with the entry at `index` and `term`. Each call to `pieces` must return a new
+    /// iterator that starts at the first chunk.
     pub fn new(index: Index, term: Term, pieces: impl Fn() -> Pieces + Send + Sync + 'static) -> Self {
         Self { index, term, pieces: Arc::new(pieces) }
     }
 
-    /// Returns the pieces, from the first on.
+    /// Returns an iterator over all chunks.
     #[must_use]
     pub fn pieces(&self) -> Pieces {
         (self.pieces)()
     }
 }
 
-/// Compares the positions: two images of one position of one log are the same.
+/// Compares only the log positions, because two images at the same position are identical.
 impl PartialEq for Image {
     fn eq(&self, other: &Self) -> bool {
         (self.index, self.term) == (other.index, other.term)

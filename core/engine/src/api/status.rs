@@ -1,8 +1,8 @@
-//! The state of Raft as the receiving server sees it (`http-api.txt`, "Status").
+//! Queries for the receiving server's view of Raft (see "Status" in `http-api.txt`).
 
 use serde::{Deserialize, Serialize};
 
-/// A query of Raft's state. The receiving server answers at once, without the leader.
+/// A query for Raft's state. The receiving server answers immediately, without contacting the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     /// Returns the leader's address, if known.

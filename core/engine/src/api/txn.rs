@@ -1,4 +1,4 @@
-//! Transactions: several operations on keys and on the catalog that all take place or none of them (`PUT /v1/txn`).
+//! Transactions, which apply several operations on keys and on the catalog atomically (`PUT /v1/txn`).
 
 use std::sync::Arc;
 
@@ -13,17 +13,22 @@ use crate::id::Index;
 /// A transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// The operations in their order, at most [`crate::config::Limits::txn_ops`].
+    /// The operations, in execution order. Their number is limited by [`crate::config::Limits::txn_ops`].
     pub ops: Vec<Op>,
-    /// The consistency, if all operations only read. Never blocks.
+    /// The consistency mode of a read-only transaction. A transaction never blocks.
     pub read: ReadOptions,
 }
 
 impl Request {
-    /// Returns whether all operations only read.
+    /// Returns whether all operations are read-only.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
         is_read_only(&self.ops)
+    }
+
+    /// Returns the prefixes of the `get-tree` operations.
+    pub(crate) fn trees(&self) -> impl Iterator<Item = &[u8]> + Clone {
+        self.ops.iter().filter_map(Op::on_key).filter(|op| op.verb == Verb::GetTree).map(|op| &op.key[..])
     }
 }
 
@@ -34,17 +39,17 @@ pub(super) fn is_read_only(ops: &[Op]) -> bool {
     })
 }
 
-/// An operation of a transaction.
+/// An operation in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
-    /// On a key.
+    /// An operation on a key.
     Kv(KvOp),
-    /// On a node, service or check.
+    /// An operation on a node, service or check.
     Catalog(CatalogOp),
 }
 
 impl Op {
-    /// Returns the operation on a key; `None` if it is one on the catalog.
+    /// Returns the key operation, or `None` if this is a catalog operation.
     #[must_use]
     pub const fn on_key(&self) -> Option<&KvOp> {
         match self {
@@ -71,15 +76,15 @@ impl From<CatalogOp> for Op {
 pub struct KvOp {
     /// The type of operation.
     pub verb: Verb,
-    /// The key, or the prefix of a tree.
+    /// The key, or the prefix for a tree operation.
     pub key: Key,
     /// The value to write.
     pub value: Bytes,
     /// The flags to write.
     pub flags: u64,
-    /// The modify index that a condition demands.
+    /// The expected modify index, for conditional operations.
     pub index: Index,
-    /// The session of a lock, as the client gave it.
+    /// The session ID for lock operations, as unparsed client input.
     pub session: String,
 }
 
@@ -88,13 +93,13 @@ pub struct KvOp {
 pub enum Verb {
     /// Writes the key.
     Set,
-    /// Writes the key if it has the given modify index; 0 means that it must not exist.
+    /// Writes the key if it has the given modify index. An index of 0 means that the key must not exist.
     Cas,
-    /// Writes the key and acquires its lock; fails if another session holds it.
+    /// Writes the key and acquires its lock. Fails if another session holds the lock.
     Lock,
-    /// Writes the key and releases its lock; fails if the session does not hold it.
+    /// Writes the key and releases its lock. Fails if the session does not hold the lock.
     Unlock,
-    /// Reads the key; fails if it does not exist.
+    /// Reads the key. Fails if the key does not exist.
     Get,
     /// Reads all keys with a prefix.
     GetTree,
@@ -104,15 +109,16 @@ pub enum Verb {
     CheckSession,
     /// Fails if the key exists.
     CheckNotExists,
-    /// Deletes the key; a missing one counts as deleted.
+    /// Deletes the key. Deleting a missing key succeeds.
     Delete,
     /// Deletes all keys with a prefix.
     DeleteTree,
-    /// Deletes the key if it has the given modify index, else fails.
+    /// Deletes the key if it has the given modify index. Fails otherwise.
     DeleteCas,
-    /// An unknown verb, which fails.
+    /// An unknown verb. The operation always fails.
     Unknown(String),
-    /// Reads the key. If the key does not exist, the result has the key's name, no value, and 0 for all numbers.
+    /// Reads the key. If the key does not exist, the result is an empty entry. That entry has the key's name, no value,
+    /// and 0 in all numeric fields.
     GetOrEmpty,
 }
 
@@ -141,7 +147,7 @@ impl Verb {
         known.map_or_else(|| Self::Unknown(name.to_owned()), |(_, verb)| verb)
     }
 
-    /// Returns whether the operation only reads.
+    /// Returns whether the operation is read-only.
     #[must_use]
     pub const fn is_read_only(&self) -> bool {
         matches!(
@@ -156,24 +162,25 @@ impl Verb {
 pub struct CatalogOp {
     /// The type of operation.
     pub verb: CatalogVerb,
-    /// What to write, or the names of what to read or delete. Its modify index is the one that a condition demands.
+    /// The record to write. For a read or a deletion, this record only identifies the target. Conditional operations
+    /// use the record's modify index as the expected index.
     pub record: Record,
 }
 
 /// The type of an operation on the catalog.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CatalogVerb {
-    /// Reads the record; fails if it does not exist.
+    /// Reads the record. Fails if the record does not exist.
     Get,
     /// Writes the record.
     Set,
-    /// Writes the record if it has the given modify index; 0 means that it must not exist.
+    /// Writes the record if it has the given modify index. An index of 0 means that the record must not exist.
     Cas,
-    /// Deletes the record with all that belongs to it; a missing one counts as deleted.
+    /// Deletes the record and all records that depend on it. Deleting a missing record succeeds.
     Delete,
-    /// Deletes the record if it has the given modify index, else fails.
+    /// Deletes the record if it has the given modify index, and fails otherwise.
     DeleteCas,
-    /// An unknown verb, which fails.
+    /// An unknown verb. The operation always fails.
     Unknown(String),
 }
 
@@ -192,10 +199,10 @@ impl CatalogVerb {
     }
 }
 
-/// A record of the catalog.
+/// A record in the catalog.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
-    /// A node, named by its name or else by its ID.
+    /// A node, identified by its name. If the name is empty, the ID identifies the node.
     Node(Arc<Node>),
     /// A service on a node.
     Service(Arc<Service>),
@@ -203,33 +210,34 @@ pub enum Record {
     Check(Arc<Check>),
 }
 
-/// The result of a transaction. It took place if and only if there are no faults.
+/// The result of a transaction. The transaction was applied if and only if `faults` is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
-    /// The results of the operations in order. A tree has any number of entries; some operations have none.
+    /// The results, in the order of the operations. A tree read yields any number of results, and some operations yield
+    /// none.
     pub results: Vec<OpResult>,
     /// The errors of all operations that failed, in order.
     pub faults: Vec<OpError>,
-    /// The metadata of a read-only transaction, for its body; `None` for one that writes.
+    /// The read metadata, or `None` if the transaction writes. The metadata is included in the response body.
     pub read: Option<ReadMeta>,
 }
 
 /// A result of one operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OpResult {
-    /// A key.
+    /// The result of an operation on a key.
     Kv {
         /// The entry after the operation.
         entry: Arc<Entry>,
-        /// Whether the reply includes the value. A value that was just written is not repeated.
+        /// Whether the response includes the value. A value that was just written is not echoed back.
         with_value: bool,
     },
-    /// A record of the catalog after the operation.
+    /// The catalog record after the operation.
     Catalog(Record),
 }
 
 impl OpResult {
-    /// Returns the key's entry; `None` if the result is no key.
+    /// Returns the key's entry, or `None` if this is a catalog result.
     #[must_use]
     pub const fn entry(&self) -> Option<&Arc<Entry>> {
         match self {
@@ -242,8 +250,8 @@ impl OpResult {
 /// The error of one operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpError {
-    /// The operation's position, from 0.
+    /// The zero-based position of the failed operation.
     pub op: usize,
-    /// The reason, in Consul's words.
+    /// The error message, in Consul's wording.
     pub what: String,
 }

@@ -1,8 +1,8 @@
-//! The names of the files in the backup directory.
+//! The naming scheme of the files in the backup directory.
 
 use crate::time::Duration;
 
-/// The width of the time in a name. A fixed width makes the names sort chronologically.
+/// The width of the timestamp in a file name, in digits. A fixed width makes the names sort chronologically.
 const DIGITS: usize = 13;
 
 const EXTENSION: &str = ".snap";
@@ -19,14 +19,15 @@ impl Names {
         Self { prefix: format!("lictor-{datacenter}-") }
     }
 
-    /// Returns the name of the snapshot of this time, and its name until it is verified.
+    /// Returns the final and the temporary file name of a snapshot taken at `time`. The temporary name is used until
+    /// the file is verified.
     pub(super) fn at(&self, time: Duration) -> (String, String) {
         let name = format!("{}{:0DIGITS$}{EXTENSION}", self.prefix, time.as_millis());
         let temporary = format!("{name}{TEMPORARY}");
         (name, temporary)
     }
 
-    /// Returns the time of a snapshot, or `None` if the schedule did not create a file of this name.
+    /// Returns the timestamp in a snapshot's file name, or `None` if the name does not follow this scheme.
     #[must_use]
     pub fn time_of(&self, name: &str) -> Option<Duration> {
         let digits = name.strip_prefix(&self.prefix)?.strip_suffix(EXTENSION)?;
@@ -34,7 +35,7 @@ impl Names {
         digits.parse().ok().filter(|_| is_time).map(Duration::from_millis)
     }
 
-    /// Returns whether a file is a snapshot that was never completed.
+    /// Returns whether `name` is the temporary name of an unfinished snapshot.
     #[must_use]
     pub fn is_temporary(&self, name: &str) -> bool {
         name.strip_suffix(TEMPORARY).is_some_and(|name| self.time_of(name).is_some())

@@ -1,8 +1,11 @@
-//! Scheduled snapshots: when the leader saves one, when it retries, and which files it deletes.
+//! Scheduled snapshots. This module decides when the leader saves a snapshot, when it retries, and which files it
+//! deletes.
 //!
-//! A [`Schedule`] runs beside the [`Agent`](crate::agent::Agent) of each server that has a backup directory, so an agent without one
-//! does no work for it. The driver only makes system calls. Each server publishes a [`Report`] in its gossip tags. A new leader
-//! continues the schedule from these reports, and any agent can show them, also while there is no leader.
+//! A [`Schedule`] runs beside the [`Agent`](crate::agent::Agent) on each server that has a backup directory. Other
+//! agents have no schedule and no overhead. The driver only performs the system calls.
+//!
+//! Each server publishes a [`Report`] in its gossip tags. A new leader uses these reports to continue the schedule. Any
+//! agent can show the reports, even while there is no leader.
 
 mod files;
 mod report;

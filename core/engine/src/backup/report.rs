@@ -1,4 +1,4 @@
-//! The state of one server's scheduled snapshots, as a gossip tag.
+//! The status of one server's scheduled snapshots. The server publishes this status as a gossip tag.
 
 use crate::gossip::Identity;
 use crate::time::Duration;
@@ -7,18 +7,18 @@ use crate::time::Duration;
 /// milliseconds. The last two parts may be empty.
 pub const TAG: &str = "lictor_backup";
 
-/// The maximum length of the cause in bytes. All tags of a member share 512 bytes.
+/// The maximum length of a failure's cause, in bytes. All tags of a member must fit in 512 bytes.
 const CAUSE_BYTES: usize = 120;
 
-/// The state of one server's scheduled snapshots.
+/// The status of one server's scheduled snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Report {
-    /// The time between two snapshots.
+    /// The interval between snapshots.
     pub interval: Duration,
-    /// The time of day of the newest snapshot in the server's directory.
+    /// The wall-clock time of the newest snapshot in the server's directory.
     pub last_good: Option<Duration>,
-    /// The cause of the server's last failure, until any server has saved a newer snapshot.
+    /// The cause of the server's last failure. It is cleared once any server saves a newer snapshot.
     pub failure: Option<String>,
 }
 
@@ -33,14 +33,14 @@ impl Report {
         Some(Self { interval, last_good, failure })
     }
 
-    /// Returns the time of the last good snapshot, unless it is more than an interval in the future. A clock that was wrong must
-    /// neither suspend the schedule nor make old snapshots look recent.
+    /// Returns the time of the last good snapshot. Returns `None` if that time is more than one interval in the future.
+    /// Such a timestamp comes from a wrong clock, and could suspend the schedule or make old snapshots look recent.
     #[must_use]
     pub fn last_good_at(&self, time_of_day: Duration) -> Option<Duration> {
         self.last_good.filter(|time| *time <= time_of_day.saturating_add(self.interval))
     }
 
-    /// Adds the tag to a member's identity. The cause is shortened as far as the other tags require.
+    /// Adds the tag to a member's identity. The failure's cause is truncated if the tags would otherwise be too large.
     pub(crate) fn add_to(&self, identity: &mut Identity) {
         let last_good = self.last_good.map(|time| time.as_millis().to_string()).unwrap_or_default();
         let cause = self.failure.as_deref().unwrap_or_default();

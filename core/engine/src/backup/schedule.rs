@@ -7,20 +7,21 @@ use crate::api::{Call, ReadOptions, Response, status};
 use crate::state::view::View;
 use crate::time::{Duration, Instant};
 
-/// The time after its start in which a server learns the reports of the others.
+/// The startup delay of the schedule. It gives a server time to receive the other servers' reports.
 const SETTLE: Duration = Duration::from_secs(5);
 
-/// The time between two readings of the reports while no snapshot is due.
+/// The polling interval for the servers' reports. It applies while no snapshot is due.
 const REFRESH: Duration = Duration::from_secs(10);
 
-/// The first and the longest pause after a failure. No pause is longer than the interval.
+/// The initial retry delay after a failure. The delay doubles up to `LONGEST_RETRY`, and never exceeds the snapshot
+/// interval.
 const FIRST_RETRY: Duration = Duration::from_secs(10);
 const LONGEST_RETRY: Duration = Duration::from_mins(10);
 
-/// The duration after which a snapshot that is still being saved is reported as a failure.
+/// The timeout for saving a snapshot. An attempt that takes longer is reported as a failure.
 const STALL: Duration = Duration::from_mins(15);
 
-/// The readings of a server's two clocks.
+/// The current values of a server's monotonic clock and wall clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Clocks {
     now: Instant,
@@ -28,14 +29,14 @@ pub struct Clocks {
 }
 
 impl Clocks {
-    /// Combines the agent's monotonic clock with the time since the beginning of 1970.
+    /// Combines the agent's monotonic time with the wall-clock time, given as a duration since the start of 1970.
     #[must_use]
     pub const fn new(now: Instant, time_of_day: Duration) -> Self {
         Self { now, time_of_day }
     }
 }
 
-/// A snapshot to save. The driver writes and syncs `temporary`, verifies it, and only then renames it to `name`.
+/// A snapshot to save. The driver writes, syncs and verifies the file `temporary`, and only then renames it to `name`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Save {
@@ -43,36 +44,40 @@ pub struct Save {
     pub name: String,
     /// The name of the file until it is verified.
     pub temporary: String,
-    /// The state.
+    /// The snapshot's contents.
     pub image: Image,
 }
 
-/// One server's part in the schedule.
+/// The state machine that decides when one server saves and deletes snapshots.
 ///
-/// The driver lists the directory once. About once a second, it then supplies the members if [`needs_members`](Self::needs_members)
-/// says so, carries out [`poll_save`](Self::poll_save), and passes [`poll_report`](Self::poll_report) to the agent.
+/// The driver lists the directory once at startup. It then performs these steps about once a second:
+///
+/// - It supplies the gossip members if [`needs_members`](Self::needs_members) returns `true`.
+/// - It saves the snapshot that [`poll_save`](Self::poll_save) returns.
+/// - It passes the result of [`poll_report`](Self::poll_report) to the agent.
 #[derive(Debug)]
 pub struct Schedule {
     names: Names,
     retain: usize,
     own: Report,
-    /// The report that the agent has.
+    /// The report that was last passed to the agent.
     published: Option<Report>,
     /// The time of the newest snapshot that any server has reported.
     reported: Option<Duration>,
     next_refresh: Instant,
     /// The earliest time of the next attempt.
     not_before: Instant,
-    /// The pause after the next failure.
+    /// The retry delay to use after the next failure.
     backoff: Duration,
-    /// The time of day of the last failure.
+    /// The wall-clock time of the last failure.
     failed_at: Duration,
-    /// The start of the attempt in progress.
+    /// The start time of the attempt in progress.
     saving: Option<Clocks>,
 }
 
 impl Schedule {
-    /// Returns the schedule of a server that has just started. It keeps `retain` snapshots, and at least one.
+    /// Creates the schedule for a server that has just started. The schedule keeps `retain` snapshots, but always at
+    /// least one.
     #[must_use]
     pub fn new(datacenter: &str, interval: Duration, retain: usize, now: Instant) -> Self {
         Self {
@@ -95,7 +100,7 @@ impl Schedule {
         &self.names
     }
 
-    /// Handles the names of the files that are in the directory at the start.
+    /// Handles the list of files that are in the directory at startup.
     pub fn handle_listing(&mut self, clocks: Clocks, files: &[String]) {
         let times = files.iter().filter_map(|name| self.names.time_of(name));
         self.own.last_good = times.filter(|time| self.is_plausible(clocks, *time)).max();
@@ -105,7 +110,7 @@ impl Schedule {
         Report { last_good: Some(time), failure: None, ..self.own }.last_good_at(clocks.time_of_day).is_some()
     }
 
-    /// Returns the time of day of the newest snapshot on any server.
+    /// Returns the wall-clock time of the newest snapshot on any server.
     #[must_use]
     pub fn last_good(&self, clocks: Clocks) -> Option<Duration> {
         [self.own.last_good, self.reported].into_iter().flatten().filter(|time| self.is_plausible(clocks, *time)).max()
@@ -128,7 +133,7 @@ impl Schedule {
     /// Reads the reports in the tags of the LAN pool's members.
     pub fn handle_members(&mut self, clocks: Clocks, members: &[Member]) {
         let reports = members.iter().filter_map(|member| Report::parse(member.tags.get(TAG)?));
-        // A server that restarts has no report for a moment, so an earlier report stays valid.
+        // A restarting server briefly has no report, so keep the time that was reported earlier.
         let times = reports.filter_map(|report| report.last_good).chain(self.reported);
         self.reported = times.filter(|time| self.is_plausible(clocks, *time)).max();
         self.next_refresh = clocks.now + REFRESH;
@@ -137,7 +142,8 @@ impl Schedule {
         }
     }
 
-    /// Returns the snapshot to save, if one is due and this server leads. Pass the result to [`handle_saved`](Self::handle_saved).
+    /// Returns the snapshot to save, if one is due and this server is the leader. Report the outcome to
+    /// [`handle_saved`](Self::handle_saved).
     pub fn poll_save(&mut self, clocks: Clocks, view: &View) -> Option<Save> {
         if !self.is_due(clocks, view) {
             return None;
@@ -149,8 +155,9 @@ impl Schedule {
         Some(Save { name, temporary, image: read.value })
     }
 
-    /// Handles the end of an attempt: the names of the files in the directory, or the cause of a failure. Returns the files to
-    /// delete. These never include the new snapshot, and a failure deletes nothing.
+    /// Handles the outcome of an attempt to save a snapshot, and returns the files to delete. `result` holds the
+    /// directory listing on success, or the cause of the failure. The new snapshot is never deleted, and nothing is
+    /// deleted after a failure.
     pub fn handle_saved(&mut self, clocks: Clocks, result: Result<Vec<String>, String>) -> Vec<String> {
         let Some(started) = self.saving.take() else { return Vec::new() };
         let mut files = match result {
@@ -164,7 +171,8 @@ impl Schedule {
         };
         let (newest, _) = self.names.at(started.time_of_day);
         (self.own.last_good, self.own.failure, self.backoff) = (self.names.time_of(&newest), None, FIRST_RETRY);
-        // Files from the future would sort last, and displace every snapshot that is saved until their time has come.
+        // Ignore files with future timestamps. They would count as the newest files and displace every new snapshot
+        // until the clock catches up.
         let is_counted = |name: &str| self.names.time_of(name).is_some_and(|time| self.is_plausible(clocks, time));
         files.retain(|name| *name != newest && is_counted(name));
         files.sort_unstable();
@@ -172,12 +180,13 @@ impl Schedule {
         files
     }
 
-    /// Records a failure that needs no retry of its own, such as a file that cannot be deleted.
+    /// Records a failure without scheduling a retry, for example when a file cannot be deleted.
     pub fn handle_failure(&mut self, clocks: Clocks, cause: String) {
         (self.own.failure, self.failed_at) = (Some(cause), clocks.time_of_day);
     }
 
-    /// Returns this server's report if it has changed. The agent takes it as [`Input::Backups`](crate::io::Input::Backups).
+    /// Returns this server's report if it has changed. Pass it to the agent as
+    /// [`Input::Backups`](crate::io::Input::Backups).
     pub fn poll_report(&mut self, clocks: Clocks) -> Option<Report> {
         if self.saving.is_some_and(|started| clocks.now.since(started.now) >= STALL) {
             self.handle_failure(clocks, "the snapshot is still being written after 15 minutes".to_owned());
@@ -186,7 +195,7 @@ impl Schedule {
         is_new.then(|| self.published.insert(self.own.clone()).clone())
     }
 
-    /// Returns the cause of this server's last failure, until any server has saved a newer snapshot.
+    /// Returns the cause of this server's last failure, unless any server has since saved a newer snapshot.
     #[must_use]
     pub fn failure(&self) -> Option<&str> {
         self.own.failure.as_deref()

@@ -1,46 +1,48 @@
-//! File operations, as the engine requests them and as every owner carries them out.
+//! The file operations that the engine requests and that every driver must implement.
 
 use bytes::Bytes;
 
 use crate::id::{JobId, WriteSeq};
 
-/// The path of a file below the agent's data directory, with `/` between its parts.
+/// The path of a file relative to the agent's data directory, with `/` as the separator.
 pub type FileName = String;
 
-/// File operations of the log that become durable together or, if the machine fails first, in part: recovery copes with
-/// any prefix that survived, torn or not.
+/// A group of operations on the log's files. The operations are synced together. After a crash, the disk may hold only
+/// a prefix of them, possibly with a torn write. Recovery tolerates this.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
-    /// The number of the write, one more than that of the previous one.
+    /// The sequence number of the write, which increases by one with each write.
     pub seq: WriteSeq,
-    /// The operations in their order.
+    /// The operations, in execution order.
     pub ops: Vec<FileOp>,
 }
 
-/// File operations beside the log, which may be large and must not delay it. A snapshot is written by such tasks, a
-/// piece at a time, while the log's writes go on. Tasks are carried out one after the other, in the order of their IDs;
-/// once one is answered, all its changes survive a power loss.
+/// A file task: a group of operations on files other than the log.
+///
+/// Tasks can be large and must not delay the log. For example, a snapshot is written as one task per chunk while log
+/// writes continue. The driver runs tasks sequentially in the order of their IDs. It reports a task as done only when
+/// the task's changes would survive a power loss.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Job {
-    /// The ID of the task, one more than that of the previous one.
+    /// The ID of the task, which increases by one with each task.
     pub id: JobId,
-    /// The operations in their order. If one finds no room, the rest is skipped.
+    /// The operations, in execution order. If one fails because the disk is full, the rest are skipped.
     pub ops: Vec<FileOp>,
 }
 
-/// The result of a [`Job`]. A disk that fails in any other way ends the process.
+/// The result of a [`Job`]. Any disk error other than a full disk terminates the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobOutcome {
     /// All operations are durable.
     Done,
-    /// The disk has no room. Some of the operations may have been carried out, in part.
+    /// The disk is full. Some operations may have been performed, fully or partially.
     NoRoom,
 }
 
 /// An operation on one file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FileOp {
-    /// Writes `bytes` at `offset`. Creates the file, and makes its directory entry durable, if it is new.
+    /// Writes `bytes` at `offset`. If the file does not exist, creates it and makes its directory entry durable.
     Write {
         /// The file to write to.
         file: FileName,
@@ -61,7 +63,7 @@ pub enum FileOp {
         /// The file to remove.
         file: FileName,
     },
-    /// Makes the file durable with everything written to it, then renames it, replacing any file of the new name.
+    /// Syncs the file and then renames it, replacing any existing file with the new name.
     Rename {
         /// The file to rename.
         file: FileName,
@@ -71,7 +73,7 @@ pub enum FileOp {
 }
 
 impl FileOp {
-    /// Returns the file that changes; for a renamed one, its old name.
+    /// Returns the name of the affected file. For a rename, this is the old name.
     #[must_use]
     pub fn file(&self) -> &FileName {
         match self {

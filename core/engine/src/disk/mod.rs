@@ -1,4 +1,4 @@
-//! The files of an agent: their formats, and how they are written and read.
+//! The formats of an agent's files, and the code that writes and reads them.
 
 pub mod file;
 pub mod state_file;

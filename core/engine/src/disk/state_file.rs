@@ -1,13 +1,13 @@
-//! The format of state files: small files beside the log that hold what an agent must know after a restart. Each is
-//! written whole.
+//! The format of state files. An agent uses these small files for all persistent state other than the log. A state file
+//! is always written as a whole.
 //!
 //! | bytes | meaning |
 //! |---|---|
 //! | 0–3 | the letters `LCTK` |
-//! | 4–5 | version of the form, little endian |
+//! | 4–5 | the format version, little endian |
 //! | 6–7 | zero |
-//! | 8–11 | CRC-32C of the rest, little endian |
-//! | 12– | the value, by [`wire`] |
+//! | 8–11 | the CRC-32C of the rest of the file, little endian |
+//! | 12– | the value, encoded with [`wire`] |
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -20,7 +20,7 @@ pub const FOLDER: &str = "agent/";
 /// The suffix of a state file that is still being written.
 pub const UNFINISHED: &str = ".new";
 
-/// The size in bytes of the largest state file that is read.
+/// The maximum size of a state file that an agent reads, in bytes.
 pub const MAX_BYTES: u64 = 64 << 20;
 
 const MAGIC: [u8; 4] = *b"LCTK";
@@ -33,10 +33,10 @@ pub enum Unreadable {
     /// The magic bytes are missing.
     #[error("the file is not a Lictor state file")]
     Magic,
-    /// A later version of the program wrote it.
+    /// The file has an unsupported format version, such as one from a newer release.
     #[error("the file has format version {0}, but this agent reads version {VERSION}")]
     Version(u16),
-    /// The checksum or the value does not match.
+    /// The checksum does not match, or the value cannot be decoded.
     #[error("the file is damaged")]
     Damaged,
 }
@@ -56,7 +56,7 @@ pub fn seal<T: Serialize>(value: &T) -> Vec<u8> {
 /// Decodes the content of a state file.
 ///
 /// # Errors
-/// Fails if it is no state file, or is damaged.
+/// Fails if the data is not a state file, has an unsupported version, or is corrupt.
 pub fn open<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Unreadable> {
     let (header, value) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or(Unreadable::Magic)?;
     if header[0..4] != MAGIC {
@@ -73,7 +73,8 @@ pub fn open<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Unreadable> {
     wire::decode(value).map_err(|_| Unreadable::Damaged)
 }
 
-/// Checks that a state file is what released agents read and write; `samples` is the content of its file in `samples/state-1`.
+/// Asserts that the encoding of `T` is compatible with released agents. `samples` is the content of the type's file in
+/// `samples/state-1`.
 #[cfg(test)]
 pub(crate) fn assert_same<T>(samples: &str)
 where

@@ -1,43 +1,43 @@
-//! Gossip encryption keys as text, and the files that hold them.
+//! The text format of gossip encryption keys, and the keyring files that store them.
 //!
-//! | file | |
+//! | file | contents |
 //! |---|---|
-//! | `serf/local.keyring` | the keys of the datacenter's pool, the primary one first |
-//! | `serf/remote.keyring` | the same keys, for the pool of all datacenters' servers; on servers only |
+//! | `serf/local.keyring` | the keys of the LAN pool, primary key first |
+//! | `serf/remote.keyring` | the same keys for the WAN pool, on servers only |
 //!
-//! Both are a JSON list of keys in base64, as Consul writes them. They belong to the operator as much as to the agent:
-//! whoever has lost all other copies of a key finds it there.
+//! Each file is a JSON list of base64-encoded keys, as in Consul. The format is readable on purpose, so that an
+//! operator can recover a lost key from the file.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use crate::gossip::{Key, KeyError, Keyring};
 
-/// The directory of the keyrings.
+/// The directory of the keyring files.
 pub const FOLDER: &str = "serf/";
-/// The keyring of the datacenter's pool.
+/// The keyring file of the LAN pool.
 pub const LOCAL: &str = "serf/local.keyring";
-/// The keyring of the pool of all datacenters' servers.
+/// The keyring file of the WAN pool.
 pub const REMOTE: &str = "serf/remote.keyring";
 
-/// The reason why a text is no key, in Consul's words.
+/// The reason why a string is not a valid key. The messages match Consul's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidKey {
-    /// It is no base64.
+    /// The string is not valid base64.
     #[error("illegal base64 data at input byte {at}")]
     Base64 {
-        /// The position at which Go notices it.
+        /// The byte offset that Go's decoder reports for this error.
         at: usize,
     },
-    /// It does not have the size of a key.
+    /// The decoded key has an invalid length.
     #[error(transparent)]
     Size(#[from] KeyError),
 }
 
-/// Reads a key: 16, 24 or 32 bytes in base64. Line ends do not count, wherever they stand, as for Go.
+/// Parses a base64-encoded key of 16, 24 or 32 bytes. As in Go, line breaks are ignored anywhere in the input.
 ///
 /// # Errors
-/// If it is something else.
+/// Fails if the text is not valid base64 or the key has an invalid length.
 pub fn parse_key(text: &str) -> Result<Key, InvalidKey> {
     let (places, line): (Vec<usize>, Vec<u8>) =
         text.bytes().enumerate().filter(|(_, byte)| !matches!(byte, b'\r' | b'\n')).unzip();
@@ -45,7 +45,7 @@ pub fn parse_key(text: &str) -> Result<Key, InvalidKey> {
         let at = match error {
             base64::DecodeError::InvalidByte(at, _) => at,
             base64::DecodeError::InvalidLastSymbol { offset, .. } => offset,
-            // The beginning of the incomplete group of four characters.
+            // Report the start of the incomplete group of four characters.
             _ => line.iter().rposition(|byte| *byte != b'=').map_or(0, |last| (last + 1) / 4 * 4),
         };
         InvalidKey::Base64 { at: places.get(at).copied().unwrap_or(text.len()) }
@@ -53,7 +53,7 @@ pub fn parse_key(text: &str) -> Result<Key, InvalidKey> {
     Ok(Key::new(&bytes)?)
 }
 
-/// Writes a key in base64.
+/// Encodes a key as base64.
 #[must_use]
 pub fn format_key(key: &Key) -> String {
     STANDARD.encode(key.as_bytes())
@@ -66,10 +66,10 @@ pub fn encode(keyring: &Keyring) -> Vec<u8> {
     serde_json::to_vec_pretty(&keys).expect("a list of strings can be encoded as JSON")
 }
 
-/// Decodes the content of a keyring's file.
+/// Decodes the contents of a keyring file.
 ///
 /// # Errors
-/// Returns a sentence for the operator if it is no keyring. It contains no part of a key.
+/// Returns a message for the operator if the file is not a valid keyring. The message never includes any part of a key.
 pub fn decode(bytes: &[u8]) -> Result<Keyring, String> {
     let keys: Vec<String> =
         serde_json::from_slice(bytes).map_err(|_| "the file is not a JSON list of base64-encoded keys".to_owned())?;
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn invalid_keys_are_refused_in_consuls_words() {
+    fn invalid_keys_are_rejected_with_consuls_messages() {
         let key = parse_key("pUqJrVyVRj5jsiYEkM/tFQ==");
         assert!(key.is_ok());
         for broken in ["pUqJrVyVRj5jsiYEkM/tFQ==\n", "pUqJrVyVRj5j\r\nsiYEkM/tFQ==\r\n"] {
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn file_is_that_of_consul() {
+    fn file_format_matches_consul() {
         let text = "[\n  \"pUqJrVyVRj5jsiYEkM/tFQ==\",\n  \"3lg9DxVfKNzI8O+IQ5Ek+Q==\"\n]";
         let keyring = decode(text.as_bytes()).unwrap();
         assert_eq!(format_key(keyring.primary()), "pUqJrVyVRj5jsiYEkM/tFQ==");

@@ -1,4 +1,4 @@
-//! A read snapshot of the gossip pool, as [`View`](crate::view::View) is one of the store.
+//! A read-only snapshot of the gossip pool for other threads, analogous to the store's [`View`](crate::view::View).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,13 +8,13 @@ use crate::coordinate::Coordinate;
 use crate::id::PeerId;
 use crate::protocol::Protocol;
 
-/// A section of statistics.
+/// A group of statistics, keyed by name.
 pub(crate) type Section = BTreeMap<String, String>;
 
-/// A read snapshot of the gossip pool. It is shared, and replaced once its content would differ.
+/// A shared, read-only snapshot of the gossip pool. It is replaced whenever its contents change.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct PoolView {
-    /// This agent as a member.
+    /// This agent's own entry in the pool.
     pub(crate) member: Member,
     /// This agent's network coordinate.
     pub(crate) coordinate: Coordinate,
@@ -22,20 +22,21 @@ pub(crate) struct PoolView {
     pub(crate) names: BTreeMap<PeerId, String>,
     /// The servers that have failed.
     pub(crate) failed: BTreeSet<PeerId>,
-    /// The live members of both pools, with the newest version of the protocol that each of them knows.
+    /// The newest protocol version that each member supports. Covers the live members of the LAN and WAN pools.
     pub(crate) protocols: Arc<BTreeMap<PeerId, Protocol>>,
     /// The number of servers that are alive.
     pub(crate) live_servers: usize,
     /// Statistics of the LAN pool.
     pub(crate) lan: Section,
-    /// Statistics of the WAN pool; `None` on an agent that is no server.
+    /// Statistics of the WAN pool, or `None` on a client agent.
     pub(crate) wan: Option<Section>,
-    /// The names of the known datacenters, this agent's own first and then the nearest.
+    /// The names of the known datacenters. The local datacenter comes first, followed by the others in order of
+    /// distance.
     pub(crate) datacenters: Vec<String>,
 }
 
 impl PoolView {
-    /// Returns a server's node name, or its ID if the pool does not have it.
+    /// Returns a server's node name, or its ID if the server is not in the pool.
     pub(crate) fn name_of(&self, id: PeerId) -> String {
         self.names.get(&id).cloned().unwrap_or_else(|| id.to_string())
     }

@@ -1,5 +1,4 @@
-//! The messages between the agents of a cluster: Raft's messages, and the calls that one agent forwards to another for
-//! its clients. They go over a stream that may lose them.
+//! The messages between agents, such as Raft messages and forwarded client calls. The transport may lose any of them.
 
 use std::net::SocketAddr;
 
@@ -19,17 +18,19 @@ pub struct Envelope {
     pub from: PeerId,
     /// The receiver's ID. Any other agent drops the message.
     pub to: PeerId,
-    /// The sender's address. A server may come back with another address than the cluster's configuration says.
+    /// The sender's address. It can differ from the address in the Raft configuration if a server has restarted at a
+    /// new address.
     pub address: SocketAddr,
-    /// The tag of the sender's datacenter ([`cluster_tag`](crate::wire::cluster_tag)). Of a message from another one only
-    /// that is heard which servers of different datacenters say to each other.
+    /// The tag of the sender's datacenter ([`cluster_tag`](crate::wire::cluster_tag)). Messages from another datacenter
+    /// are accepted only if their type is allowed to cross datacenters.
     pub cluster: u32,
     /// The message.
     pub body: Body,
-    /// The newest version of the protocol that the sender knows.
+    /// The newest protocol version that the sender supports.
     #[serde(skip)]
     pub knows: Protocol,
-    /// The newest version that the receiver reads, as far as the sender has heard. It is not sent.
+    /// The newest protocol version that the receiver supports, as far as the sender knows. This field is not
+    /// transmitted.
     #[serde(skip)]
     pub reads: Protocol,
 }
@@ -37,50 +38,55 @@ pub struct Envelope {
 /// A message between agents.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Body {
-    /// A message of Raft.
+    /// A Raft message.
     Raft(raft::Message),
-    /// A client's call, for the leader to answer, or for any server.
+    /// A client's call, forwarded to the leader or to any server.
     Forward(Forward),
     /// The reply to a [`Forward`].
     ForwardReply {
-        /// The sender's call, as in [`Forward::id`].
+        /// The ID of the call, copied from [`Forward::id`].
         id: CallId,
-        /// As in [`Forward::origin`].
+        /// The run ID of the forwarding agent, copied from [`Forward::origin`]. A run is one lifetime of the agent's
+        /// process.
         origin: u64,
         /// The result of the call.
         outcome: ForwardOutcome,
     },
-    /// An announcement of a member that hears of no leader. The leader learns the member's address from the envelope,
-    /// should it have changed.
+    /// An announcement that a member sends when it has no contact with a leader. If the member's address has changed,
+    /// the leader learns the new address from the envelope.
     Announce,
-    /// A report to the leader that a member was heard from an address that is not in the Raft configuration. When both
-    /// have moved, neither may find the other.
+    /// Tells the leader that a member has a new address. The sender has received a message from that member, and the
+    /// source address is not in the Raft configuration. If both the leader and the member have moved, they might never
+    /// find each other without this report.
     Moved {
         /// The member.
         id: PeerId,
-        /// The address that it was heard from.
+        /// The address that the member's message came from.
         address: SocketAddr,
     },
-    /// The client of a forwarded call has disconnected.
+    /// Cancels a forwarded call because its client has disconnected.
     CancelForward {
-        /// The sender's call, as in [`Forward::id`].
+        /// The ID of the call, copied from [`Forward::id`].
         id: CallId,
-        /// As in [`Forward::origin`].
+        /// The run ID of the forwarding agent, copied from [`Forward::origin`]. A run is one lifetime of the agent's
+        /// process.
         origin: u64,
     },
-    /// A question for the leader, from an agent that takes no part in Raft to a server.
+    /// Asks a server who the current leader is. Client agents send this request.
     LeaderQuery,
-    /// The answer to [`Body::LeaderQuery`]; `None` if the server knows no leader.
+    /// The reply to [`Body::LeaderQuery`]. It is `None` if the server knows no leader.
     LeaderReply(Option<LeaderInfo>),
     /// A message between servers that are about to bootstrap a cluster.
     Bootstrap(BootstrapMessage),
-    /// Output of remote execution that bypasses the log.
+    /// Remote execution output, which bypasses the log.
     Exec(ExecMessage),
-    /// A follower's report to its leader that its disk has no space for further entries. It is repeated while that lasts.
+    /// Tells the leader that this follower's disk has no space for more entries. The follower repeats the message as
+    /// long as its disk is full.
     NoSpace,
 }
 
-/// A message with a call that must not be carried out twice: see [`Input::Disconnected`](crate::io::Input::Disconnected).
+/// Identifies a message that forwards a non-idempotent call (see
+/// [`Input::Disconnected`](crate::io::Input::Disconnected)).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SentCall {
     pub(crate) id: CallId,
@@ -89,15 +95,17 @@ pub struct SentCall {
 }
 
 impl Body {
-    /// Returns what identifies this message if it forwards a call that must not be carried out twice.
+    /// Returns the `SentCall` that identifies this message, or `None` unless the message forwards a non-idempotent
+    /// call.
     #[must_use]
     pub fn unrepeatable_call(&self) -> Option<SentCall> {
         let Self::Forward(Forward { id, term, run, call, .. }) = self else { return None };
         (!call.request.is_idempotent()).then_some(SentCall { id: *id, term: *term, run: *run })
     }
 
-    /// Returns whether servers of different datacenters say this to each other: calls that name the datacenter, their replies, and
-    /// whether a server is there. All else stays in a datacenter.
+    /// Returns whether this message may be sent between datacenters. Calls that name a datacenter may be sent, and so
+    /// may their replies and cancellations. Leader queries are allowed too, because they also check that a server is
+    /// reachable.
     #[must_use]
     pub fn crosses_datacenters(&self) -> bool {
         match self {
@@ -112,72 +120,77 @@ impl Body {
         }
     }
 
-    /// Returns whether this answers a call. Its receiver can do without what it does not know.
+    /// Returns whether this message is the reply to a call. A reply is allowed to omit fields that the receiver does
+    /// not support.
     #[must_use]
     pub const fn is_reply(&self) -> bool {
         matches!(self, Self::ForwardReply { .. })
     }
 
-    /// Returns whether this is so much that the agent's thread should not encode it.
+    /// Returns whether this message is too large to encode on the agent's thread.
     #[must_use]
     pub fn is_long(&self) -> bool {
         matches!(self, Self::ForwardReply { outcome: ForwardOutcome::Reply(Ok(response)), .. } if response.is_long())
     }
 }
 
-/// A message between the agent that runs a command and the agent that collects its output: see `stream.rs` and
-/// `collector.rs` of [`crate::exec`].
+/// A message about the output of a remote command. One agent runs the command, and the other agent collects the output.
+/// See `stream.rs` and `collector.rs` in [`crate::exec`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExecMessage {
-    /// A piece of a command's output.
+    /// A chunk of a command's output.
     Piece {
         /// The command and its collector.
         source: OutputSource,
-        /// The piece's number among all pieces of the command, including those that go through the log.
+        /// The chunk's sequence number. The numbering covers all of the command's chunks, including those that go
+        /// through the raft log.
         number: u32,
-        /// The output, up to [`MAX_PIECE_BYTES`]; empty if the piece only shows that the command still runs.
+        /// The output, up to [`MAX_PIECE_BYTES`]. An empty chunk is a heartbeat, which shows that the command is still
+        /// running.
         bytes: Bytes,
     },
     /// A request for an acknowledgement.
     AckRequest(OutputSource),
-    /// The answer to both, also sent whenever the collector's client has made progress.
+    /// An acknowledgement, sent in reply to a chunk or to an `AckRequest`. The collector also sends one whenever its
+    /// client has processed more output.
     Ack(OutputAck),
 }
 
-/// The maximum output in one [`ExecMessage::Piece`].
+/// The maximum number of output bytes in one [`ExecMessage::Piece`].
 pub const MAX_PIECE_BYTES: usize = 32 << 10;
 
-/// A command whose output is collected on another agent.
+/// Identifies a running command and the collector that receives its output on another agent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct OutputSource {
     /// The ID of the collector.
     pub inbox: Uuid,
     /// The name of the node that the command runs on.
     pub node: String,
-    /// That agent's own ID for the command.
+    /// The ID that the executing agent assigned to the command.
     pub run: RunId,
-    /// The number of the first piece that bypasses the log: earlier ones are in the store.
+    /// The number of the first chunk that is sent directly instead of through the raft log. Earlier chunks are in the
+    /// store.
     pub first: u32,
 }
 
 /// An acknowledgement of a command's output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutputAck {
-    /// As in [`OutputSource::inbox`].
+    /// The ID of the collector, copied from [`OutputSource::inbox`].
     pub inbox: Uuid,
-    /// As in [`OutputSource::run`].
+    /// The ID of the command, copied from [`OutputSource::run`].
     pub run: RunId,
-    /// Whether the output is collected here (any more). If not, the other fields have no meaning.
+    /// Whether the collecting agent still accepts this output. If not, the remaining fields are meaningless.
     pub open: bool,
-    /// The number of the first piece that the client has not processed.
+    /// The number of the first chunk that the client has not processed.
     pub taken: u32,
-    /// The number of the first piece that has not arrived.
+    /// The number of the first chunk that has not arrived.
     pub have: u32,
-    /// The number of bytes of unprocessed pieces for which the collector still has room.
+    /// The number of bytes that the collector can still buffer.
     pub room: u32,
 }
 
-/// The leader, as a server knows it.
+/// A server's information about the current leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderInfo {
     /// The leader's ID.
@@ -188,30 +201,30 @@ pub struct LeaderInfo {
     pub term: Term,
 }
 
-/// A message of the bootstrap protocol, by which servers without a cluster agree on one: see [`crate::agent`]'s
-/// `bootstrap.rs`.
+/// A message of the bootstrap protocol, with which servers agree on a new cluster. See `bootstrap.rs` in
+/// [`crate::agent`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BootstrapMessage {
     /// A proposal of the initial members.
     Proposed {
-        /// A random number, drawn by the proposer for each proposal.
+        /// A random number that identifies the proposal.
         number: u64,
         /// The initial members.
         configuration: Configuration,
     },
-    /// A promise: the sender will join no other cluster unless this proposal is withdrawn.
+    /// Accepts a proposal. The sender promises to join no other cluster unless the proposal is withdrawn.
     Promised {
         /// The proposal's number.
         number: u64,
     },
-    /// A rejection: the sender cannot promise to join this cluster.
+    /// A rejection of the proposal. The sender cannot promise to join this cluster.
     Declined {
         /// The proposal's number.
         number: u64,
-        /// Whether the sender belongs to a cluster or once did: then no other may be bootstrapped beside it.
+        /// Whether the sender belongs or has belonged to a cluster. If so, no second cluster may be bootstrapped.
         settled: bool,
     },
-    /// A withdrawal: the proposal is not valid any more, and never will be again.
+    /// A permanent withdrawal of the proposal.
     Withdrawn {
         /// The proposal's number.
         number: u64,
@@ -221,16 +234,20 @@ pub enum BootstrapMessage {
 /// A client's call that one agent forwards to another.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Forward {
-    /// The sender's own ID for the call.
+    /// The ID that the sender assigned to the call.
     pub id: CallId,
-    /// A random number that the sender drew when it started. It tells calls of its current run from those of a previous
-    /// one.
+    /// A random number that identifies the sender's current run, from startup to shutdown. It distinguishes this call
+    /// from calls made before a restart.
     pub origin: u64,
-    /// The term in which the sender takes the receiver for the leader. A server leads a term in one run only, so that
-    /// it can tell a late copy of this message from a new call. 0 if any server may answer, or pass the call on to the leader.
+    /// The term in which the sender believes the receiver to be the leader. The term is 0 if any server may answer the
+    /// call or pass it on to the leader. A server that restarts cannot lead the same term again, so the leader can
+    /// always recognize a delayed duplicate of this message.
     pub term: Term,
-    /// The run of the receiver that the sender knows of, as in its own [`Forward::origin`]; 0 for none. What may happen once only is done
-    /// in this run alone if any server may do it: a later run would not recognise a late copy of this message.
+    /// The run ID of the receiver, or 0 if the sender does not know it. A run is one lifetime of an agent's process,
+    /// and the receiver uses the same ID as its own [`Forward::origin`].
+    ///
+    /// The ID matters if the call is not idempotent and any server may handle it. The receiver executes such a call
+    /// only if the ID matches its current run, because it could not recognize a delayed duplicate after a restart.
     pub run: u64,
     /// The call itself.
     pub call: Call,
@@ -241,18 +258,20 @@ pub struct Forward {
 pub enum ForwardOutcome {
     /// The reply.
     Reply(Reply),
-    /// Nothing was done, as the receiver does not lead (any more): ask another server.
+    /// The receiver is not the leader and did not execute the call. The sender should try another server.
     NotLeader {
-        /// As in [`Forward::term`]: the answer to one attempt does not hold for the next.
+        /// The term, copied from [`Forward::term`]. The sender uses it to match this reply to one attempt of the call.
         term: Term,
         /// The current leader, if the receiver knows it.
         leader: Option<LeaderInfo>,
     },
-    /// This run did nothing, as the message does not name it.
+    /// The receiver did not execute the call, because the message was addressed to a different run of the receiver. A
+    /// run is one lifetime of an agent's process.
     OtherRun {
-        /// As in [`Forward::run`]. Unless it is 0, that run may have done it.
+        /// The run ID, copied from [`Forward::run`]. If the ID is not 0, the receiver may have executed the call during
+        /// that run.
         named: u64,
-        /// The receiver's run.
+        /// The ID of the receiver's current run.
         run: u64,
     },
 }

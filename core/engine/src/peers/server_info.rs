@@ -1,4 +1,4 @@
-//! Servers of a datacenter, as their tags in the gossip pool describe them.
+//! Parses the gossip tags that describe the servers of a datacenter.
 
 use std::net::SocketAddr;
 
@@ -8,50 +8,50 @@ use crate::gossip::{Gossip, Member, Name, Status};
 use crate::id::PeerId;
 use crate::protocol::{PROTOCOL_TAG, Protocol};
 
-/// The tag with an agent's role.
+/// The name of the tag that holds an agent's role.
 pub const ROLE: &str = "role";
-/// The role of servers.
+/// The value of the role tag on servers.
 pub const ROLE_OF_SERVERS: &str = "consul";
 
-/// A server, described by its tags. See [`Config::identity`](crate::config::Config::identity) for the writer of the
-/// tags.
+/// A server, as described by its gossip tags. [`Config::identity`](crate::config::Config::identity) writes these tags.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerInfo {
     /// The server's node name.
     pub name: Name,
     /// The server's stable ID.
     pub id: PeerId,
-    /// The address at which peers reach it.
+    /// The address at which peers reach the server.
     pub address: SocketAddr,
-    /// The server's state as a member.
+    /// The server's status in the gossip pool.
     pub status: Status,
-    /// The number of servers it waits for before it bootstraps a cluster; 0 if it does not.
+    /// The number of servers that this server waits for before it bootstraps a cluster. It is 0 if the server does not
+    /// use `bootstrap_expect`.
     pub expect: u32,
-    /// Whether it may bootstrap a cluster alone.
+    /// Whether the server may bootstrap a cluster by itself.
     pub bootstrap: bool,
-    /// The newest version of the protocol that it knows.
+    /// The newest protocol version that the server supports.
     pub protocol: Protocol,
 }
 
-/// Returns whether a member says that it is a server.
+/// Returns whether a member's tags identify it as a server.
 #[must_use]
 pub fn is_server(member: &Member) -> bool {
     member.tags.get(ROLE).is_some_and(|role| role == ROLE_OF_SERVERS)
 }
 
-/// Returns the newest version of the protocol that a member knows.
+/// Returns the newest protocol version that a member supports.
 #[must_use]
 pub fn protocol_of(member: &Member) -> Protocol {
     member.tags.get(PROTOCOL_TAG).and_then(|version| version.parse().ok()).map_or_else(Protocol::default, Protocol)
 }
 
 impl ServerInfo {
-    /// Returns the servers of a datacenter that are in the pool, whatever their state.
+    /// Returns all servers of a datacenter that are in the pool, regardless of their status.
     pub fn all<'a>(gossip: &'a Gossip, datacenter: &'a str) -> impl Iterator<Item = Self> + 'a {
         gossip.members().filter_map(|member| Self::of(member, datacenter))
     }
 
-    /// Parses the tags of a member; returns `None` if it is no server of this datacenter, or its tags make no sense.
+    /// Parses a member's tags. Returns `None` if the member is not a server of `datacenter` or its tags are invalid.
     #[must_use]
     pub fn of(member: &Member, datacenter: &str) -> Option<Self> {
         let tag = |name: &str| member.tags.get(name).map(String::as_str);
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_tags_are_no_server() {
+    fn member_with_invalid_tags_is_not_a_server() {
         let config = Config::new(PeerId::numbered(3), "n3", "10.0.0.3:8300".parse().unwrap());
         for (tag, value) in [("id", "n3"), ("id", ""), ("port", "-1"), ("port", "70000"), ("port", ""), ("role", "x")] {
             let mut member = member(&config);

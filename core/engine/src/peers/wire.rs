@@ -1,15 +1,16 @@
-//! The frames of the protocol between agents. All decoding is bounded; malformed input is an error and never a panic.
+//! The framing of messages between agents. Decoding has size limits, and malformed input causes an error rather than a
+//! panic.
 //!
-//! A frame between agents is a header of [`HEADER_BYTES`] and a body:
+//! A frame consists of a header of [`HEADER_BYTES`] bytes and a body. The header has this layout:
 //!
 //! | bytes | meaning |
 //! |---|---|
 //! | 0–3 | the letters `LCTR` |
-//! | 4–5 | version of the [protocol](crate::protocol) that the body is in, little endian |
-//! | 6 | type of the body: 0 for an [`Envelope`], 1 for a gossip packet |
-//! | 7 | the newest version that the sender knows; 0 for the base |
-//! | 8–11 | length of the body, little endian |
-//! | 12–15 | CRC-32C of the body, little endian |
+//! | 4–5 | the [protocol](crate::protocol) version of the body, little endian |
+//! | 6 | the type of the body: 0 for an [`Envelope`], 1 for a gossip packet |
+//! | 7 | the newest version that the sender supports, or 0 for the base version |
+//! | 8–11 | the length of the body, little endian |
+//! | 12–15 | the CRC-32C of the body, little endian |
 
 use bytes::Bytes;
 pub use lictor_base::codec::{decode, decode_prefix, encode, encode_into, size};
@@ -33,7 +34,7 @@ const MAGIC: [u8; 4] = *b"LCTR";
 pub enum Frame {
     /// A message between agents.
     Envelope(Envelope),
-    /// A gossip packet, which has a codec of its own.
+    /// A gossip packet, which has its own encoding.
     Gossip(Bytes),
 }
 
@@ -46,43 +47,45 @@ pub enum Malformed {
     /// The magic bytes are missing.
     #[error("the data is not a Lictor protocol frame")]
     Magic,
-    /// The message is in a version of the protocol that this agent does not know.
+    /// The message uses a protocol version that this agent does not support.
     #[error(
         "protocol version {0} is not supported; this agent supports versions {oldest} to {newest}",
         oldest = Protocol::default(), newest = Protocol::NEWEST
     )]
     Version(u16),
-    /// The body is longer than any message may be.
+    /// The body exceeds the size limit.
     #[error("a frame body of {0} bytes exceeds the limit of {MAX_BODY_BYTES} bytes")]
     TooLong(usize),
     /// The checksum of the body does not match.
     #[error("the checksum of the frame body does not match")]
     Checksum,
-    /// The body is no message.
+    /// The body is not a valid message.
     #[error("the frame body is not a valid message")]
     Body,
-    /// The term of a message is one that no cluster reaches.
+    /// The message's term is implausibly large.
     #[error("raft term {0} is implausibly large")]
     Term(Term),
-    /// The request is one that an agent takes from its own clients alone.
-    #[error("the request is only allowed from this agent's local clients")]
+    /// A peer sent a request that only the agent's local clients may make.
+    #[error("this type of request is accepted only from local API clients, not from other agents")]
     Request,
     /// The message belongs to another cluster or is for another agent.
     #[error("the message is addressed to another agent or belongs to another cluster")]
     Misdirected,
-    /// The sender has the ID of a server that speaks from another address at the same time.
+    /// The sender has the same ID as another server, which is active at a different address.
     #[error("a server with the same ID is running at {0}: the sender may be a clone of that server")]
     Copied(std::net::SocketAddr),
 }
 
-/// Returns the tag of a datacenter, by which messages of other clusters are recognized.
+/// Returns the tag of a datacenter. Agents use the tag to detect messages from other clusters.
 #[must_use]
 pub fn cluster_tag(datacenter: &str) -> u32 {
     crc32c::crc32c(datacenter.as_bytes())
 }
 
-/// Encodes a message as a frame, in the oldest version that has a place for all of it. What the receiver does not know, it is not told: but a
-/// message that would be another one without it is in a version which the receiver refuses.
+/// Encodes a message as a frame. Uses the oldest protocol version that can represent the whole message.
+///
+/// A reply is downgraded to the receiver's version if the downgrade only omits fields. Any other message keeps the
+/// version that it needs, so an older receiver rejects the message instead of misinterpreting it.
 #[must_use]
 pub fn encode_frame(envelope: &Envelope) -> Bytes {
     let write = |mut bytes: Vec<u8>, version| {
@@ -112,7 +115,7 @@ pub fn gossip_frame(packet: &[u8]) -> Bytes {
     seal(frame, GOSSIP, Protocol::default(), Protocol::default())
 }
 
-/// Fills in the header, for which the frame has left room.
+/// Writes the header into the space reserved for it at the start of `frame`.
 fn seal(mut frame: Vec<u8>, kind: u8, version: Protocol, knows: Protocol) -> Bytes {
     let (header, body) = frame.split_at_mut(HEADER_BYTES);
     let length = u32::try_from(body.len()).expect("a message is smaller than 4 GiB");
@@ -128,7 +131,7 @@ fn seal(mut frame: Vec<u8>, kind: u8, version: Protocol, knows: Protocol) -> Byt
 /// Returns the size of the body that follows a header.
 ///
 /// # Errors
-/// Fails if the header is invalid, or announces a body that is too long.
+/// Fails if the header is invalid or declares a body that is too long.
 pub fn body_length(header: &[u8; HEADER_BYTES]) -> Result<usize, Malformed> {
     if header[0..4] != MAGIC {
         return Err(Malformed::Magic);

@@ -11,13 +11,14 @@ use crate::state::snapshot::Damaged;
 const ADVICE: &str = "If the other servers are healthy, move the whole data directory away and let this server rejoin \
     and replicate their data. If this is the cluster's only server, restore it from a backup.";
 
-/// Returns instructions that tell the operator how to make a server continue with the remainder of its log.
+/// Returns recovery instructions for the operator. They explain how to make a server continue with the remainder of its
+/// log.
 fn go_on(has_peers: bool) -> &'static str {
     if has_peers {
         "If all servers have lost the end of their logs, recover from the server with the most recent log: list only \
          that server in its raft/peers.json."
     } else {
-        "To continue with the log as it is, remove agent/log."
+        "To continue with the raft log as it is, remove the file agent/log from the data directory."
     }
 }
 
@@ -38,17 +39,18 @@ pub enum Failure<E> {
     SnapshotDamaged {
         /// The file, relative to the data directory.
         file: FileName,
-        /// The problem with the file.
+        /// The problem with the snapshot file.
         problem: SnapshotProblem,
     },
-    /// No snapshot reaches the start of the log.
+    /// The log starts at an index that no snapshot covers.
     #[error(
         "snapshot {}, which the log depends on, is missing or damaged. Nothing was changed. If files were moved out of \
          the data directory, put them back and restart the agent. {ADVICE}",
         .file.clone().unwrap_or_else(|| format!("at index {up_to} or later"))
     )]
     SnapshotMissing {
-        /// The file, relative to the data directory, if the log names it.
+        /// The path of the missing snapshot, relative to the data directory. `None` if the log does not record which
+        /// snapshot it needs.
         file: Option<FileName>,
         /// The index that the snapshot must reach.
         up_to: Index,
@@ -60,7 +62,7 @@ pub enum Failure<E> {
          agent. {ADVICE}"
     )]
     NoLog,
-    /// The log is shorter than its mark records.
+    /// The log is shorter than it once was, according to the log mark.
     #[error(
         "the raft log has lost its most recent entries: {} was {} bytes long and the log reached frame {}, but the \
          log now ends with frame {} (entry {} of term {}). Entries that this server acknowledged may be lost. Nothing \
@@ -69,9 +71,9 @@ pub enum Failure<E> {
         go_on(.mark.has_peers)
     )]
     LogLost {
-        /// The mark with the extent that the log once had.
+        /// The log mark, which records how far the log once reached.
         mark: LogMark,
-        /// The extent that recovery found.
+        /// How far the log actually reaches.
         found: Extent,
         /// The position of the log's last entry.
         last: Position,
@@ -102,18 +104,19 @@ pub enum Failure<E> {
 }
 
 impl<E> Failure<E> {
-    /// Returns whether segment files after the end of the log prove that the log was longer.
+    /// Returns whether the log ends too early. Segment files that follow the end prove that the log was once longer.
     pub(super) const fn is_early_end(&self) -> bool {
         matches!(self, Self::Corrupt(Corrupt { problem: Problem::EndsEarly { .. }, .. }))
     }
 
-    /// Returns whether the server can rejoin its cluster as a new server, because other servers have the lost entries. See
-    /// [`set_log_aside`](super::set_log_aside).
+    /// Returns whether the server can rejoin its cluster as a new server. Rejoining requires that other servers have
+    /// the lost entries. See [`set_log_aside`](super::set_log_aside).
     #[must_use]
     pub const fn can_rejoin(&self) -> bool {
         match self {
             Self::LogLost { mark, .. } => mark.has_peers,
-            // A mark of an unknown version may be intact: a later release may have written it, and could read it.
+            // A mark with an unknown version may be intact. It may come from a later release, which could still read
+            // it.
             Self::LogMark { problem, has_peers, .. } => *has_peers && !matches!(problem, Unreadable::Version(_)),
             _ => false,
         }
@@ -126,7 +129,7 @@ pub enum SnapshotProblem {
     /// The file is not a valid snapshot, or is incomplete.
     #[error(transparent)]
     Damaged(#[from] Damaged),
-    /// The file is a complete snapshot, but of a different log position than its name says.
+    /// The file is a complete snapshot, but its log position differs from the position in the file name.
     #[error("the file's content does not match its name: the file contains snapshot {0}")]
     Renamed(FileName),
 }

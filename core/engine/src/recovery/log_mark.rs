@@ -1,16 +1,19 @@
 //! The log mark: a record of how far the log reached, stored separately from the log.
 //!
-//! A log whose tail was deleted, truncated or zeroed looks like a valid shorter log. A server that continued with such a log
-//! would forget entries that it acknowledged and votes that it cast, and one more failure could make the cluster lose writes. The
-//! agent therefore keeps a mark in a state file, and recovery compares the log with the mark. If the log is shorter, the server
-//! [sets aside](super::set_log_aside) the remainder and rejoins the cluster under a new ID, as a non-voter until it has caught
-//! up. A single server cannot rejoin, because no other server has the lost entries.
+//! If the tail of a log is deleted, truncated or zeroed, the rest looks like a valid shorter log. If a server continued
+//! with such a log, it would forget votes that it had cast and entries that it had acknowledged. One more failure could
+//! then make the cluster lose writes. The agent therefore keeps a mark in a state file, and recovery compares the log
+//! with the mark.
+//!
+//! If the log is shorter than the mark says, the server [sets aside](super::set_log_aside) the remaining log and
+//! rejoins the cluster under a new ID. It stays a non-voter until it has caught up. The server of a single-server
+//! cluster cannot rejoin, because no other server has the lost entries.
 //!
 //! The agent updates the mark shortly after a write becomes durable, and never before. After a crash the log therefore reaches at
 //! least as far as the mark, and only the most recent writes can be lost undetected. A crash cannot make the mark unreadable
 //! either, so an unreadable mark means that the log may have lost its tail too.
 //!
-//! A data directory without the mark gets one when the agent starts.
+//! If the data directory has no mark, the agent creates one at startup.
 
 use std::collections::BTreeMap;
 
@@ -21,13 +24,13 @@ use crate::disk::file::FileName;
 use crate::disk::state_file::{self, FOLDER, Unreadable};
 use crate::disk::wal::Extent;
 
-/// The name of the mark's state file in [`FOLDER`].
+/// The name of the log mark's state file in [`FOLDER`].
 pub const LOG_MARK: &str = "log";
 
 /// A record of how far the log reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogMark {
-    /// The extent of the log that was known to be durable.
+    /// How far the log was known to be durable.
     pub extent: Extent,
     /// Whether other servers replicate the log.
     pub has_peers: bool,
@@ -50,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mark_is_that_of_version_1() {
+    fn encoding_matches_version_1() {
         state_file::assert_same::<LogMark>(include_str!("../../samples/state-1/log.txt"));
     }
 }

@@ -1,6 +1,8 @@
-//! Recovers a server's state from its files. This module performs no I/O: the owner lists and reads the files, and applies the
-//! repairs before the agent starts. The owner must first sync the directories that it listed, even if there is nothing to
-//! repair: a killed process may not have synced the name of a file on which the recovered state depends.
+//! Recovers a server's state from its files. This module performs no I/O: the driver lists and reads the files, and
+//! applies the repairs before the agent starts.
+//!
+//! The driver must first sync the directories that it listed, even if there is nothing to repair. The previous process
+//! may have been killed before it synced a file's directory entry, and the recovered state may depend on that file.
 //!
 //! | path in the data directory | content |
 //! |---|---|
@@ -13,20 +15,22 @@
 //! | `agent/…` | the agent's [state files](crate::state_file) |
 //! | `serf/…` | the [keyrings](crate::keyring) that encrypt gossip |
 //!
-//! Any other file is left alone, with a warning.
+//! Any other file is ignored with a warning.
 //!
 //! # Snapshots
 //!
-//! Recovery uses the newest complete snapshot and the log entries after it. A crash cannot corrupt a snapshot, because the file
-//! gets its final name only once it is durable, but a faulty disk can. Recovery can fall back from a corrupt snapshot to an older
-//! one, or to the log alone, if the log goes back far enough *and* contains the last entry of the corrupt snapshot. In that case
-//! nothing is lost. Otherwise this server may have acknowledged entries that are lost, and recovery fails.
+//! Recovery uses the newest complete snapshot and the log entries after it. A faulty disk can corrupt a snapshot. A
+//! crash cannot, because the file gets its final name only once it is durable.
+//!
+//! If a snapshot is corrupt, recovery can fall back to an older snapshot or to the log alone. The log must then go back
+//! far enough *and* contain the last entry of the corrupt snapshot. In that case nothing is lost. Otherwise recovery
+//! fails, because this server may have lost entries that it acknowledged.
 //!
 //! # Segments
 //!
-//! Recovery uses the last run of consecutively numbered segments, which must continue from the snapshot. Segments before a gap in
-//! the numbers are then obsolete and are removed. If the snapshot does not reach the start of that run, a segment is missing and
-//! recovery fails. A server with a snapshot must also have a log, because the log stores its vote.
+//! Segments are numbered consecutively. If the numbers have a gap, the segments before the gap are obsolete and are
+//! removed. The segments after the last gap must continue from the snapshot. If they start too late, a segment is
+//! missing and recovery fails. A server with a snapshot must also have a log, because the log stores the server's vote.
 
 mod failure;
 mod log_mark;
@@ -54,16 +58,16 @@ use crate::protocol::Protocol;
 use crate::raft::{Configuration, Entry, Payload, Position};
 use crate::state::snapshot::{self, Snapshot};
 use crate::state::store::Command;
-use set_aside::BroughtBack;
+use set_aside::RestoredFiles;
 use snapshots::SnapshotScan;
 
-/// The operator's list of members.
+/// The path of the peers file. An operator creates this file to override the cluster's membership.
 pub const PEERS: &str = "raft/peers.json";
 
 /// The file that explains [`PEERS`] to the operator.
 pub const PEERS_INFO: &str = "raft/peers.info";
 
-/// Read access to the files of a server that is about to start.
+/// Read access to a server's files during startup.
 pub trait Files {
     /// The error type of file operations.
     type Error;
@@ -91,23 +95,25 @@ pub trait Files {
     }
 }
 
-/// The recovered state of a server. The default is that of a new server.
+/// The recovered state of a server. The default value is the state of a new server.
 #[derive(Clone, Debug, Default)]
 pub struct Recovered {
-    /// The log after the snapshot. Its repairs are included in [`repairs`](Self::repairs).
+    /// The part of the log that follows the snapshot. Any repairs that the log needs are included in
+    /// [`repairs`](Self::repairs).
     pub log: wal::Recovered,
     /// The newest complete snapshot.
     pub snapshot: Option<Snapshot>,
     /// The snapshots that remain on disk, newest first, with their sizes in bytes. The first one is [`snapshot`](Self::snapshot).
     /// The others were not validated and may be corrupt.
     pub kept: Vec<(Position, u64)>,
-    /// File operations that the owner must apply in order and make durable before the agent starts. Each rename must be durable
-    /// before the next operation begins, so that a power loss leaves a prefix of this list applied.
+    /// The file operations that repair the data directory. The driver must apply them in order and make them durable
+    /// before the agent starts. Each rename must be durable before the next operation begins. This ensures that a power
+    /// loss leaves only a prefix of this list applied.
     pub repairs: Vec<FileOp>,
-    /// The membership that the operator forces, or `None` if there is none or the log already has it. [`PEERS`] must be removed
-    /// once this membership is committed.
+    /// The membership that the operator has forced. `None` if no membership is forced, or if the log already contains
+    /// it. [`PEERS`] must be removed once this membership is committed.
     pub forced: Option<Configuration>,
-    /// The content of the agent's [state files](crate::state_file) and [keyrings](crate::keyring) by name.
+    /// The contents of the agent's [state files](crate::state_file) and [keyrings](crate::keyring), by file name.
     pub files: BTreeMap<FileName, Bytes>,
     /// Warnings for the operator, one line each.
     pub warnings: Vec<String>,
@@ -125,10 +131,11 @@ impl Recovered {
         in_force.max(self.log.protocol()).max(needed(&self.log.entries)).max(upgraded)
     }
 
-    /// Validates that a server with `config` can take part in its cluster with the recovered state.
+    /// Checks that a server can take part in its cluster, given `config` and the recovered state.
     ///
     /// # Errors
-    /// Returns the reason and the remedy if `max_protocol` is below the protocol in force, or if [`PEERS`] does not name the server.
+    /// Fails if `max_protocol` is below the active protocol version, or if [`PEERS`] does not list the server. The
+    /// error gives the reason and the remedy.
     pub fn check(&self, config: &Config) -> Result<(), String> {
         let (needed, most) = (self.protocol(), config.protocol);
         if config.server && needed > most {
@@ -168,8 +175,8 @@ pub(crate) fn needed<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> Protoc
     entries.into_iter().map(version).max().unwrap_or_default()
 }
 
-/// Returns the version that an entry puts in force, if the entry is an upgrade to protocol 8 or 9. Upgrades to later versions are
-/// encoded in their target version, so `needed` covers them.
+/// Returns the version that an entry activates, if the entry is an upgrade to protocol 8 or 9. Later upgrades need no
+/// special case: each one is encoded in the version that it activates, so the function `needed` detects it.
 fn upgrade_in(entry: &Entry) -> Option<Protocol> {
     let Payload::Command(bytes) = &entry.payload else { return None };
     match (Command::version_of(bytes) == Protocol::V8).then(|| Command::decode(bytes, Protocol::NEWEST))? {
@@ -194,13 +201,13 @@ pub fn recover<F: Files>(files: &mut F) -> Result<Recovered, Failure<F::Error>> 
     recover_from(files, None)
 }
 
-/// Recovers the server `id`, as [`recover`] does. If the log has lost its tail and [`PEERS`] lists this server as the only voter,
-/// the server continues with the remainder of the log.
+/// Recovers the server `id` as [`recover`] does, but can also accept a log that has lost its tail. The server continues
+/// with the remainder of such a log if [`PEERS`] lists this server as the only voter.
 ///
 /// # Errors
 /// Fails in the same cases as [`recover`].
 pub fn recover_server<F: Files>(files: &mut F, id: PeerId) -> Result<Recovered, Failure<F::Error>> {
-    let mut files = BroughtBack::if_wanted(files, Some(id)).map_err(Failure::Files)?;
+    let mut files = RestoredFiles::if_wanted(files, Some(id)).map_err(Failure::Files)?;
     let mut recovered = recover_from(&mut files, Some(id))?;
     recovered.repairs.splice(0..0, files.renames());
     Ok(recovered)
@@ -234,7 +241,7 @@ fn recover_from<F: Files>(files: &mut F, id: Option<PeerId>) -> Result<Recovered
         (Err(failure), Some(mark)) if !is_whole || failure.is_early_end() => {
             return Err(Failure::LogLost { mark, found: wal::Extent::default(), last: Position::START });
         }
-        // The remaining snapshots belong to a log that was lost earlier and was not completely set aside.
+        // The remaining snapshots belong to a log that was lost earlier. Setting that log aside did not complete.
         (Err(Failure::NoLog), _) if recovered.must_rejoin => {
             let mark = LogMark { extent: wal::Extent::default(), has_peers: true };
             return Err(Failure::LogLost { mark, found: wal::Extent::default(), last: Position::START });
@@ -252,7 +259,7 @@ fn recover_from<F: Files>(files: &mut F, id: Option<PeerId>) -> Result<Recovered
         _ => damage.map(Failure::Corrupt),
     };
     let peers = if names.has_peers { Some(peers::read(files).map_err(Failure::Files)?) } else { None };
-    let is_alone = peers.as_ref().is_some_and(|peers| peers::names_alone(peers, id, members));
+    let is_alone = peers.as_ref().is_some_and(|peers| peers::lists_only_voter(peers, id, members));
     let has_lost = loss.is_some() || recovered.must_rejoin;
     if let Some(loss) = loss.filter(|_| !is_alone) {
         return Err(loss);
@@ -274,7 +281,7 @@ fn recover_from<F: Files>(files: &mut F, id: Option<PeerId>) -> Result<Recovered
             (false, true) => {
                 // Drop the mark of the longer log. The agent writes a new mark for the shorter one.
                 recovered.files.remove(&format!("{FOLDER}{LOG_MARK}"));
-                peers::go_on_alone(&text, &mut recovered)
+                peers::continue_alone(&text, &mut recovered)
             }
             (false, false) => peers::force(&text, &mut recovered),
         };
@@ -283,12 +290,12 @@ fn recover_from<F: Files>(files: &mut F, id: Option<PeerId>) -> Result<Recovered
     Ok(recovered)
 }
 
-/// The files of a server by type.
+/// The names of a server's files, grouped by type.
 #[derive(Debug, Default)]
 struct FileNames {
-    /// Segment numbers in ascending order.
+    /// The segment numbers, in ascending order.
     segments: Vec<u64>,
-    /// Snapshots, the newest first.
+    /// The snapshot positions, newest first.
     snapshots: Vec<Position>,
     unfinished: Vec<FileName>,
     /// The files of a log that was set aside.
@@ -342,8 +349,8 @@ fn read_state_file<F: Files>(files: &mut F, name: &str) -> Result<Option<Bytes>,
     Ok(Some(bytes.into()))
 }
 
-/// Returns whether the log files reach `extent`: either its segment is at least as long as recorded, or that segment was removed
-/// and a later one contains data.
+/// Returns whether the log files reach `extent`. If the extent's segment exists, it must be at least as long as
+/// recorded. If that segment was removed, a later segment must contain data.
 fn reaches<F: Files>(files: &mut F, segments: &[u64], extent: wal::Extent) -> Result<bool, F::Error> {
     if segments.contains(&extent.segment) {
         return Ok(files.size(&wal::segment_name(extent.segment))? >= extent.bytes);
@@ -356,12 +363,12 @@ fn reaches<F: Files>(files: &mut F, segments: &[u64], extent: wal::Extent) -> Re
     Ok(false)
 }
 
-/// The readable part of a log.
+/// The part of a log that could be read.
 struct Rest {
     log: wal::Recovered,
     /// Segments that the log does not need.
     obsolete: Vec<u64>,
-    /// Evidence that the log was longer: later segment files exist, but contain only zeros.
+    /// The error to report if the log has lost its tail. It is set if later segment files exist but contain only zeros.
     damage: Option<wal::Corrupt>,
 }
 

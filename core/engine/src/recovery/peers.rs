@@ -1,6 +1,7 @@
-//! `raft/peers.json`: the operator's list of members, for recovery after the permanent loss of a quorum.
+//! Handles `raft/peers.json`. An operator lists the cluster's members in this file to recover from the permanent loss
+//! of a quorum.
 //!
-//! The file is a list of addresses, `["10.1.0.1:8300"]`, or of servers, `[{"id":
+//! The file contains either a list of addresses, such as `["10.1.0.1:8300"]`, or a list of servers, such as `[{"id":
 //! "adf4238a-882b-9ddc-4a9d-5b6758e4159e", "address": "10.1.0.1:8300", "non_voter": false}]`.
 
 use std::fmt::Write as _;
@@ -13,11 +14,11 @@ use super::{Files, PEERS, Recovered, remove};
 use crate::id::{PeerId, Term};
 use crate::raft::{Configuration, Server};
 
-/// The maximum size of the file, larger than any list of servers.
+/// The maximum size of the file, which is far more than any real list of servers needs.
 const MAX_BYTES: usize = 1 << 20;
 
-/// The number of terms that a server skips when it continues with the remainder of a log. Each lost write may have started a term
-/// that had a leader, and no term may have two leaders.
+/// The number of terms that a server skips when it continues with a log that has lost its tail. Each lost write may
+/// have started a new term, which may have had a leader. Skipping those terms ensures that no term has two leaders.
 const SKIPPED_TERMS: u64 = 1_000_000;
 
 /// Reads the file. Keeps at most one byte more than the limit, which is enough to detect a file that is too long.
@@ -30,14 +31,14 @@ pub(super) fn read<F: Files>(files: &mut F) -> Result<Vec<u8>, F::Error> {
     Ok(text)
 }
 
-/// Returns whether the file lists the server `id` as the only voter. `known` is the last membership that the server knew.
-pub(super) fn names_alone(text: &[u8], id: Option<PeerId>, known: Option<&Configuration>) -> bool {
+/// Returns whether the file lists the server `id` as the only voter. `known` is the server's last known membership.
+pub(super) fn lists_only_voter(text: &[u8], id: Option<PeerId>, known: Option<&Configuration>) -> bool {
     let members = parse(text, &known.cloned().unwrap_or_default());
     id.is_some_and(|id| members.is_ok_and(|members| members.voters().eq([id])))
 }
 
-/// Makes this server continue as the only voter with the remainder of a log that has lost its tail.
-pub(super) fn go_on_alone(text: &[u8], recovered: &mut Recovered) -> Result<(), String> {
+/// Makes this server the only voter after its log has lost its tail. The server continues with the remaining entries.
+pub(super) fn continue_alone(text: &[u8], recovered: &mut Recovered) -> Result<(), String> {
     let members = parse(text, &recovered.configuration().cloned().unwrap_or_default())?;
     let (log, list) = (&mut recovered.log, describe(&members));
     let last = log.last();
@@ -51,8 +52,8 @@ pub(super) fn go_on_alone(text: &[u8], recovered: &mut Recovered) -> Result<(), 
     Ok(())
 }
 
-/// Validates the file and schedules its removal without applying it. A server without a log cannot vote safely, so it waits until
-/// its cluster adds it.
+/// Validates the file and schedules its removal, but does not apply its contents. A server without a log cannot vote
+/// safely, so the server waits until its cluster adds it.
 pub(super) fn ignore(text: &[u8], recovered: &mut Recovered) -> Result<(), String> {
     parse(text, &Configuration::default())?;
     recovered.warnings.push(format!(
@@ -69,7 +70,7 @@ pub(super) fn force(text: &[u8], recovered: &mut Recovered) -> Result<(), String
     let members = parse(text, &known)?;
     let list = describe(&members);
     if members == known {
-        let line = format!("{PEERS}: the cluster's members are {list} already; the file is removed");
+        let line = format!("{PEERS}: the cluster's members are already {list}; removing the file");
         recovered.warnings.push(line);
         recovered.repairs.extend(remove(vec![PEERS.to_owned()]));
         return Ok(());
@@ -83,7 +84,7 @@ pub(super) fn force(text: &[u8], recovered: &mut Recovered) -> Result<(), String
     Ok(())
 }
 
-/// Parses the list of members. `known` is the last membership that this server knew, and maps addresses to IDs.
+/// Parses the list of members. Addresses are mapped to IDs with `known`, which is this server's last known membership.
 fn parse(text: &[u8], known: &Configuration) -> Result<Configuration, String> {
     if text.len() > MAX_BYTES {
         return Err(format!("the file exceeds the limit of {MAX_BYTES} bytes"));

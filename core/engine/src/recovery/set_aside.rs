@@ -1,9 +1,10 @@
-//! Sets aside a log that has lost its tail, and brings it back at the operator's request.
+//! Sets aside a log that has lost its tail, by renaming the log's files. Also restores such a log at the operator's
+//! request.
 //!
-//! A server that has lost the tail of its log rejoins its cluster as a new server, because the other servers have the lost
-//! entries. If all servers have lost their tails, no server is left to add the others. That can happen after a power loss if the
-//! disks acknowledge writes before they are durable. The server with the most up-to-date log then continues with the entries that
-//! it has: the operator lists it as the only voter in [`PEERS`].
+//! A server that has lost the tail of its log rejoins its cluster as a new server, because the other servers have the
+//! lost entries. If all servers have lost their tails, no server is left to add the others. That can happen after a
+//! power loss if the disks acknowledge writes before they are durable. The operator then lists the server with the most
+//! up-to-date log as the only voter in [`PEERS`], and that server continues with its remaining entries.
 
 use bytes::Bytes;
 
@@ -20,10 +21,11 @@ use crate::raft::Position;
 /// The file name prefix of a log that was set aside.
 const SET_ASIDE: &str = "raft/lost-";
 
-/// The file that tells the operator where that log ends, and how to bring it back.
+/// The file that tells the operator where the set-aside log ends and how to restore it.
 const LOST_INFO: &str = "raft/lost-info";
 
-/// The file with the server's promise to take part in a cluster bootstrap. The promise is void once the server has a new ID.
+/// The file that stores the server's bootstrap promise, which commits the server to one proposed cluster. The promise
+/// is void once the server has a new ID.
 const PROMISE: &str = "agent/founding";
 
 /// Returns whether a file belongs to a log that was set aside.
@@ -31,17 +33,17 @@ pub(super) fn is_set_aside(name: &str) -> bool {
     name.starts_with(SET_ASIDE)
 }
 
-/// Returns the name that a file had before it was set aside, or `None` if the file is not a segment or snapshot that was set aside.
+/// Returns the original name of a segment or snapshot that was set aside, or `None` for any other file.
 fn former_name(name: &str) -> Option<FileName> {
     let former = format!("raft/{}", name.strip_prefix(SET_ASIDE)?);
     (wal::segment_number(&former).is_some() || crate::state::snapshot::position_of(&former).is_some()).then_some(former)
 }
 
-/// Returns the repairs that set aside the remainder of a log that has lost its tail.
+/// Returns the file operations that set the log aside. They are needed after the log has lost its tail.
 ///
-/// Call this after a failure that allows the server to [rejoin](Failure::can_rejoin). The server then starts as a new server. The
-/// owner must write a new ID before it applies the repairs, because the old ID may have voted. The agent keeps its local
-/// registrations and the known members of its gossip pool.
+/// Call this after a failure that allows the server to [rejoin](Failure::can_rejoin). The server then starts as a new
+/// server. The driver must write a new ID before it applies the repairs, because the server may have voted under the
+/// old ID. The agent keeps its local registrations and the known members of its gossip pool.
 ///
 /// # Errors
 /// Fails if a file cannot be read.
@@ -53,16 +55,17 @@ pub fn set_log_aside<F: Files>(files: &mut F) -> Result<Recovered, F::Error> {
     if !was_interrupted(&names) {
         std::mem::swap(&mut earlier, &mut same);
     }
-    // Remove `LOST_INFO` last, because it shows that the other files are from a completed earlier run.
+    // Remove `LOST_INFO` last, because its presence shows that the other files belong to an earlier log that was
+    // completely set aside.
     earlier.sort_by_key(|name| name == LOST_INFO);
     recovered.repairs.extend(remove(earlier));
     recovered.repairs.extend(remove(names.unfinished));
-    let rest = BroughtBack::new(files, same)?.reach()?;
+    let rest = RestoredFiles::new(files, same)?.reach()?;
     let aside = |name: FileName| {
         let to = format!("{SET_ASIDE}{}", name.strip_prefix("raft/").unwrap_or(&name));
         FileOp::Rename { file: name, to }
     };
-    // Rename the newest segment first. An interruption then leaves a shorter log, and the next start sets that aside too.
+    // Rename the newest segment first. An interruption then leaves a shorter log, which the next start also sets aside.
     recovered.repairs.extend(names.segments.into_iter().rev().map(|number| aside(wal::segment_name(number))));
     recovered
         .repairs
@@ -87,8 +90,9 @@ pub fn set_log_aside<F: Files>(files: &mut F) -> Result<Recovered, F::Error> {
     Ok(recovered)
 }
 
-/// Returns whether the files that are already set aside are the tail of the current log, left by an interrupted run. Otherwise
-/// they belong to an earlier log. A run renames the newest segments first and writes [`LOST_INFO`] last.
+/// Returns whether an earlier attempt to set the log aside was interrupted. If so, the set-aside files are the tail of
+/// the current log. Otherwise they belong to an earlier log. An attempt renames the newest segments first and writes
+/// [`LOST_INFO`] last.
 fn was_interrupted(names: &FileNames) -> bool {
     let number = |name: &FileName| former_name(name).and_then(|former| wal::segment_number(&former));
     let first = names.set_aside.iter().filter_map(number).min();
@@ -121,16 +125,16 @@ Then start all servers again.
     )
 }
 
-/// A view of a server's files in which the files that were set aside have their original names.
-pub(super) struct BroughtBack<'a, F> {
+/// A view of a server's files that shows the set-aside files under their original names.
+pub(super) struct RestoredFiles<'a, F> {
     files: &'a mut F,
-    /// Pairs of the current name and the original name.
+    /// The renamed files, as pairs of the current name and the original name.
     renamed: Vec<(FileName, FileName)>,
 }
 
-impl<'a, F: Files> BroughtBack<'a, F> {
-    /// Returns a view in which the `set_aside` files have their original names. If a file with data already has one of those
-    /// names, the server has started another log, and the view renames nothing.
+impl<'a, F: Files> RestoredFiles<'a, F> {
+    /// Creates a view in which the `set_aside` files have their original names. The view renames nothing if the server
+    /// has started a new log. That is the case if a non-blank file already has one of the original names.
     fn new(files: &'a mut F, set_aside: Vec<FileName>) -> Result<Self, F::Error> {
         let with_former = |now: FileName| former_name(&now).map(|before| (now, before));
         let renamed: Vec<_> = set_aside.into_iter().filter_map(with_former).collect();
@@ -143,8 +147,8 @@ impl<'a, F: Files> BroughtBack<'a, F> {
         Ok(Self { files, renamed })
     }
 
-    /// Returns a view that includes the log that was set aside, if the operator has told this server to continue alone with that
-    /// log. Otherwise the view shows the files unchanged.
+    /// Creates a view of the files. The view includes the set-aside log if the operator has told this server to
+    /// continue alone with that log. Otherwise the view shows the files unchanged.
     pub(super) fn if_wanted(files: &'a mut F, id: Option<PeerId>) -> Result<Self, F::Error> {
         let names = FileNames::of(files.names()?);
         let mut set_aside = Vec::new();
@@ -155,14 +159,15 @@ impl<'a, F: Files> BroughtBack<'a, F> {
             };
             let awaits_log =
                 mark.is_some_and(|mark| state_file::open(&mark).is_ok_and(|mark: LogMark| mark.awaits_log()));
-            if awaits_log && peers::names_alone(&peers::read(files)?, id, None) {
+            if awaits_log && peers::lists_only_voter(&peers::read(files)?, id, None) {
                 set_aside = names.set_aside;
             }
         }
         Self::new(files, set_aside)
     }
 
-    /// Returns the operations that restore the original names. After an interruption, the remaining files are still set aside.
+    /// Returns the operations that restore the original file names. If the operations are interrupted, the remaining
+    /// files stay set aside.
     pub(super) fn renames(&self) -> Vec<FileOp> {
         let rename = |(now, before): &(FileName, FileName)| FileOp::Rename { file: now.clone(), to: before.clone() };
         let mut ops: Vec<_> = self.renamed.iter().map(rename).collect();
@@ -192,7 +197,7 @@ impl<'a, F: Files> BroughtBack<'a, F> {
     }
 }
 
-impl<F: Files> Files for BroughtBack<'_, F> {
+impl<F: Files> Files for RestoredFiles<'_, F> {
     type Error = F::Error;
 
     fn names(&mut self) -> Result<Vec<FileName>, F::Error> {

@@ -1,4 +1,4 @@
-//! Selects the snapshot to start from, and the snapshots to remove.
+//! Selects the snapshot that recovery starts from, and the snapshots to remove.
 
 use super::failure::SnapshotProblem;
 use super::{Failure, Files, Recovered, remove};
@@ -7,10 +7,11 @@ use crate::id::Index;
 use crate::raft::Position;
 use crate::state::snapshot::{self, Decoder, Snapshot};
 
-/// The number of snapshots that remain on disk.
+/// The number of snapshots to keep on disk.
 const KEPT: usize = 2;
 
-/// The result of reading the snapshots on disk, newest first, up to the first complete one.
+/// The result of searching for the newest complete snapshot. The search reads the snapshots on disk from newest to
+/// oldest, and stops at the first complete one.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotScan {
     snapshot: Option<Snapshot>,
@@ -72,14 +73,15 @@ impl SnapshotScan {
         self.snapshot.as_ref().map(|snapshot| snapshot.meta.position)
     }
 
-    /// Returns the failure to report if the newest snapshot is corrupt and data would be lost without it. Returns `None` if that
-    /// snapshot is intact or there is none.
+    /// Returns the failure for a corrupt newest snapshot. The caller reports this failure if data would be lost without
+    /// that snapshot. Returns `None` if the newest snapshot is intact or there is no snapshot.
     pub(super) fn first_damaged<E>(&self) -> Option<Failure<E>> {
         let (position, problem) = self.damaged.first()?;
         Some(Failure::SnapshotDamaged { file: snapshot::file_name(*position), problem: problem.clone() })
     }
 
-    /// Returns the failure for a log that starts after `up_to`, or after the snapshot `named`, when no complete snapshot reaches that far.
+    /// Returns the failure for a log that lacks a usable snapshot. The log needs a complete snapshot that reaches the
+    /// index `up_to`. `named` is the position of that snapshot, if the log records it.
     pub(super) fn refuse<E>(&self, up_to: Index, named: Option<Position>) -> Failure<E> {
         let missing = Failure::SnapshotMissing { file: named.map(snapshot::file_name), up_to };
         let reaches = self.damaged.iter().any(|(position, _)| position.index >= up_to);
@@ -96,7 +98,8 @@ impl SnapshotScan {
         self.first_damaged().map_or(Ok(()), Err)
     }
 
-    /// Adds to `recovered` the snapshots to keep, the removal of the others, and a warning for each corrupt snapshot.
+    /// Records in `recovered` which snapshots to keep and which to remove, and adds a warning for each corrupt
+    /// snapshot.
     pub(super) fn select<F: Files>(
         mut self,
         files: &mut F,

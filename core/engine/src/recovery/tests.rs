@@ -51,7 +51,7 @@ impl Disk {
     }
 }
 
-/// Writes twelve durable entries, about three per segment, and updates the log mark as an agent does.
+/// Builds a disk with twelve durable entries, about three per segment, and updates the log mark as an agent does.
 fn disk(has_peers: bool) -> (Disk, Vec<usize>) {
     let options = wal::Options { segment_bytes: 16 << 10, first_quantum: 4 << 10, ..wal::Options::default() };
     let (mut disk, mut frames) = (Disk::default(), Vec::new());
@@ -83,7 +83,7 @@ fn last_segment(disk: &Disk) -> String {
 }
 
 #[test]
-fn a_whole_log_is_taken_whatever_a_crash_leaves_behind_its_end() {
+fn intact_log_is_accepted_despite_crash_debris_after_its_end() {
     let (mut disk, _) = disk(true);
     assert_eq!(disk.clone().restart().unwrap().log.entries.len(), 12);
     // Append the header of a frame whose body was never written.
@@ -99,7 +99,7 @@ fn a_whole_log_is_taken_whatever_a_crash_leaves_behind_its_end() {
 }
 
 #[test]
-fn a_log_without_its_end_is_noticed_however_it_went() {
+fn lost_tail_is_detected_whether_deleted_or_truncated() {
     let (disk, frames) = disk(true);
     let last = last_segment(&disk);
     let mut deleted = disk.clone();
@@ -119,7 +119,7 @@ fn a_log_without_its_end_is_noticed_however_it_went() {
 }
 
 #[test]
-fn a_server_that_was_alone_does_not_begin_anew_by_itself() {
+fn single_server_does_not_rejoin_automatically() {
     let (mut disk, frames) = disk(false);
     let last = last_segment(&disk);
     disk.0.get_mut(&last).unwrap().truncate(*frames.last().unwrap());
@@ -129,7 +129,7 @@ fn a_server_that_was_alone_does_not_begin_anew_by_itself() {
 }
 
 #[test]
-fn what_is_left_is_set_aside_and_the_server_must_be_added_again() {
+fn remainder_is_set_aside_and_the_server_must_rejoin() {
     let (mut disk, _) = disk(true);
     disk.0.insert("agent/founding".into(), vec![1]);
     disk.0.insert("agent/services/web".into(), vec![2]);
@@ -148,7 +148,7 @@ fn what_is_left_is_set_aside_and_the_server_must_be_added_again() {
     }
 }
 
-/// Overwrites the tail of the log with zeros, and keeps the first `left` percent of the used bytes.
+/// Keeps the first `left` percent of the log's used bytes, and overwrites the rest with zeros.
 fn zero_end(disk: &mut Disk, left: usize) {
     let used = |bytes: &Vec<u8>| bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     let mut segments: Vec<_> = disk.0.iter_mut().filter(|(name, _)| name.starts_with("raft/wal-")).collect();
@@ -163,7 +163,7 @@ fn zero_end(disk: &mut Disk, left: usize) {
 }
 
 #[test]
-fn an_end_of_zeros_is_noticed_wherever_it_begins() {
+fn zeroed_tail_is_detected_at_any_offset() {
     let (disk, _) = disk(true);
     let count = disk.0.keys().filter(|name| name.starts_with("raft/wal-")).count();
     assert!(count > 3, "{count} segments");
@@ -176,7 +176,7 @@ fn an_end_of_zeros_is_noticed_wherever_it_begins() {
 }
 
 #[test]
-fn a_mark_that_cannot_be_read_is_no_crash() {
+fn unreadable_mark_fails_recovery() {
     for (has_peers, damage) in [(true, 0), (false, 0), (true, 9)] {
         let (mut disk, _) = disk(has_peers);
         let members = (1..=3).map(|n| (PeerId::numbered(n), format!("10.1.0.{n}:8300").parse().unwrap()));
@@ -210,13 +210,13 @@ fn a_mark_that_cannot_be_read_is_no_crash() {
 }
 
 /// Writes a `peers.json` that lists only the server `id`, with an arbitrary address.
-fn name_alone(disk: &mut Disk, id: PeerId) {
+fn write_peers_json(disk: &mut Disk, id: PeerId) {
     let text = format!("[{{\"id\": \"{}\", \"address\": \"10.1.0.1:8300\"}}]", id.0);
     disk.0.insert(PEERS.to_owned(), text.into_bytes());
 }
 
 #[test]
-fn the_operator_has_a_server_go_on_with_the_rest_of_its_log() {
+fn operator_can_continue_from_the_remainder_of_the_log() {
     let (mut disk, _) = disk(true);
     zero_end(&mut disk, 60);
     let Failure::LogLost { last, .. } = disk.restart().unwrap_err() else { panic!("its end is missing") };
@@ -225,7 +225,7 @@ fn the_operator_has_a_server_go_on_with_the_rest_of_its_log() {
 
     // Case 1: the server refused to start, and still has its old ID.
     let mut refused = disk.clone();
-    name_alone(&mut refused, old);
+    write_peers_json(&mut refused, old);
     assert!(recover_server(&mut refused, new).is_err(), "another server is meant");
     let recovered = recover_server(&mut refused, old).expect("the operator says so");
     assert_eq!((recovered.log.last(), recovered.forced.unwrap().voters().collect()), (last, vec![old]));
@@ -245,7 +245,7 @@ fn the_operator_has_a_server_go_on_with_the_rest_of_its_log() {
         assert!(disk.restart().unwrap().must_rejoin);
         // The agent preallocates a segment for a new log.
         disk.0.insert(segment_name(1), vec![0; 4096]);
-        name_alone(&mut disk, new);
+        write_peers_json(&mut disk, new);
         let repairs = recover_server(&mut disk, new).unwrap().repairs;
         disk.apply(&repairs[..second.min(repairs.len())]);
         let recovered = recover_server(&mut disk, new).unwrap();
@@ -257,12 +257,12 @@ fn the_operator_has_a_server_go_on_with_the_rest_of_its_log() {
 }
 
 #[test]
-fn a_server_without_its_log_takes_no_members_from_a_file() {
+fn server_without_a_log_ignores_peers_json() {
     let (mut disk, _) = disk(true);
     zero_end(&mut disk, 60);
     let repairs = set_log_aside(&mut disk).unwrap().repairs;
     disk.apply(&repairs);
-    name_alone(&mut disk, PeerId::numbered(2));
+    write_peers_json(&mut disk, PeerId::numbered(2));
     let recovered = recover_server(&mut disk, PeerId::numbered(9)).unwrap();
     assert!(recovered.forced.is_none() && recovered.must_rejoin, "it has nothing to vote by");
     assert!(recovered.warnings[0].contains("has lost its log"), "{:?}", recovered.warnings);
@@ -275,7 +275,7 @@ fn a_server_without_its_log_takes_no_members_from_a_file() {
 }
 
 #[test]
-fn a_command_tells_what_version_it_needs_if_a_crash_took_the_segment_that_would() {
+fn required_protocol_is_derived_from_commands_if_the_header_is_outdated() {
     let mut disk = Disk::default();
     let mut writer = Writer::with_options(&wal::Recovered::default(), wal::Options::default());
     let command = Command::Upgrade { to: Protocol::V8 };

@@ -1,4 +1,4 @@
-//! The rules of access control, and the language in which they and configurations are written.
+//! ACL rules, and the parsers that rules and configuration files need: HCL, JWTs and regular expressions.
 
 pub mod acl;
 pub mod hcl;

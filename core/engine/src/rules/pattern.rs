@@ -1,16 +1,22 @@
 //! Translates regular expressions from Go's syntax, which Consul's users write, to the syntax of the `regex` crate.
 //!
-//! Both engines match the same languages in linear time, but they accept different syntax and interpret a few characters
-//! differently. In Go, `\d`, `\s` and `\b` are ASCII-only, a brace that does not start a repetition is a literal, `\Q…\E` quotes
-//! text, and `a**` is an error. Most importantly, users know Go's error messages. This module therefore parses an expression as
-//! Go does, reports errors with Go's messages, and rewrites the expression with every literal escaped.
+//! Both engines match the same languages in linear time, but they accept different syntax and interpret a few
+//! characters differently. In Go:
+//!
+//! - `\d`, `\s` and `\b` are ASCII-only.
+//! - A brace is a literal unless it starts a repetition.
+//! - `\Q…\E` quotes text.
+//! - `a**` is an error.
+//!
+//! Users also expect Go's error messages. This module therefore parses an expression as Go does, reports errors with
+//! Go's messages, and rewrites the expression with every literal escaped.
 
 use std::fmt::Write as _;
 
 use regex::bytes::{Regex, RegexBuilder};
 
-/// The maximum size of a compiled expression in bytes. An expression that fits into a user event stays far below this limit,
-/// unless it nests repetitions.
+/// The maximum size of a compiled expression in bytes. An expression that is short enough for a user event can approach
+/// this limit only through nested repetitions.
 const MAX_COMPILED_BYTES: usize = 1 << 20;
 /// The maximum count of a repetition.
 const MAX_REPEATS: u32 = 1000;
@@ -70,8 +76,8 @@ fn build(written: &str) -> Option<Regex> {
 /// Fails if the expression is invalid in Go's syntax.
 fn translate(expression: &str, group: &'static str) -> Result<String, Invalid> {
     let mut reader = Reader { whole: expression, rest: expression, out: String::new(), last: 0, open: 0, group };
-    // `repeatable` is whether a repetition operator would have an operand. `repetition` is the input from the start of the
-    // previous token, if that token was a repetition operator.
+    // `repeatable` is true if a repetition operator at this position would have an operand. If the previous token was a
+    // repetition operator, `repetition` holds the input starting at that token.
     let (mut repeatable, mut repetition): (bool, Option<&str>) = (false, None);
     while let Some(c) = reader.peek() {
         let before = reader.rest;
@@ -101,7 +107,8 @@ fn translate(expression: &str, group: &'static str) -> Result<String, Invalid> {
     Ok(reader.out)
 }
 
-/// Returns the part of `before` that precedes its suffix `after`.
+/// Returns the text that a parsing step consumed. `before` and `after` are the remaining input before and after that
+/// step.
 fn consumed<'a>(before: &'a str, after: &str) -> &'a str {
     &before[..before.len() - after.len()]
 }
@@ -120,7 +127,7 @@ struct Reader<'a> {
     whole: &'a str,
     rest: &'a str,
     out: String,
-    /// The offset in `out` of the end of the last repeatable item.
+    /// The offset in `out` at which the last repeatable item ends.
     last: usize,
     /// The number of open groups.
     open: usize,

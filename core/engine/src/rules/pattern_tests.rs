@@ -1,3 +1,5 @@
+//! Tests that regular expressions match and fail as they do in Go.
+
 use proptest::prelude::*;
 
 use super::*;
@@ -7,7 +9,7 @@ fn refusal(expression: &str) -> String {
 }
 
 #[test]
-fn pattern_errors_are_gos() {
+fn error_messages_match_go() {
     for (expression, expected) in [
         ("(", "missing closing ): `(`"),
         ("a(b|c", "missing closing ): `a(b|c`"),
@@ -105,7 +107,8 @@ fn patterns_match_as_in_go() {
 }
 
 proptest! {
-    /// The `regex` crate accepts every translated expression that is not too large, and these short expressions never are.
+    /// The `regex` crate accepts every translated expression unless it exceeds the size limit. The expressions in this
+    /// test are too short to exceed the limit.
     #[test]
     fn translated_patterns_compile(signs in prop::collection::vec(
         prop::sample::select(vec![

@@ -1,6 +1,7 @@
 //! Groups failing health checks by their cause, for the web UI and for `lictor status`.
 //!
-//! A failing node is one cause, however many services run on it. The caller does the I/O in three steps:
+//! A failing node counts as one cause, regardless of how many services run on it. The caller performs the lookups in
+//! three steps:
 //!
 //! 1. It creates [`Findings`] from all checks that are not passing.
 //! 2. It adds the instances on the [failing nodes](Findings::failing_nodes).
@@ -16,26 +17,27 @@ use super::registrations::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 use crate::api::catalog::Check;
 use crate::api::health::{CRITICAL, PASSING, SERF_CHECK_ID};
 
-/// The length above which a summary has only the last clause of an output line.
+/// The maximum length in bytes of an output line that a summary quotes in full. For a longer line, the summary keeps
+/// only the last clause, which follows the last `": "`.
 const CLAUSE_BYTES: usize = 60;
 
-/// The maximum length of a summary in bytes, without its ellipsis.
+/// The maximum length of a summary in bytes, excluding the ellipsis.
 const SUMMARY_BYTES: usize = 160;
 
-/// The effect of a failure, from the worst to the mildest.
+/// The impact of a failure. The variants are ordered from most to least severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Severity {
     /// A service has no available instance.
     Down,
-    /// Something is failing, but every affected service has an available instance.
+    /// A check is failing, but every affected service has an available instance.
     Degraded,
     /// An operator has enabled maintenance mode.
     Maintenance,
 }
 
 impl Severity {
-    /// Returns the name in lowercase.
+    /// Returns the severity's lowercase name.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -46,11 +48,12 @@ impl Severity {
     }
 }
 
-/// The meaning of a failing check. Where several checks apply to an instance, the first variant decides.
+/// The kind of problem that a failing check indicates. If an instance has several faults, the variant that is declared
+/// first takes precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Fault {
-    /// The node's agent is not responding. The results of its other checks are out of date.
+    /// The node's agent is not responding. The results of the node's other checks are out of date.
     Dead,
     /// The node or the service is in maintenance mode.
     Maintenance,
@@ -61,7 +64,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Returns the meaning of a check, or `None` if the check passes.
+    /// Returns the fault that `check` indicates, or `None` if the check passes.
     #[must_use]
     pub fn of(check: &Check) -> Option<Self> {
         Some(match &*check.status {
@@ -78,23 +81,23 @@ impl Fault {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Affected {
-    /// The combined effect of all causes.
+    /// The combined impact of all causes on this service.
     pub severity: Severity,
-    /// The numbers of available instances and of all instances; `None` if the instances were not counted.
+    /// The number of available instances and the total number of instances, or `None` if they were not counted.
     pub availability: Option<(usize, usize)>,
 }
 
-/// A failing node, or the failing instances of one service.
+/// One cause of failing checks: either a failing node, or the failing instances of one service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Cause {
-    /// The effect.
+    /// The impact of this cause.
     pub severity: Severity,
-    /// The meaning of the first check.
+    /// The fault that the first check indicates.
     pub fault: Fault,
-    /// The failing checks, the most important first. Never empty.
+    /// The failing checks, most important first. The list is never empty.
     pub checks: Vec<Arc<Check>>,
-    /// The names of the affected services, those that are down first.
+    /// The names of the affected services. Services that are down come first.
     pub services: Vec<String>,
 }
 
@@ -105,13 +108,13 @@ impl Cause {
         &self.checks[0]
     }
 
-    /// Returns whether the cause is a node instead of a service.
+    /// Returns whether the cause is a node rather than a service.
     #[must_use]
     pub fn is_node(&self) -> bool {
         self.check().service_id.is_empty()
     }
 
-    /// Returns the names of the nodes that have the checks.
+    /// Returns the names of the nodes that the failing checks belong to.
     #[must_use]
     pub fn nodes(&self) -> BTreeSet<&str> {
         self.checks.iter().map(|check| &*check.node).collect()
@@ -122,25 +125,27 @@ impl Cause {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Report {
-    /// The causes, ordered by severity. Within a severity, nodes come first, and then the services with the fewest available instances.
+    /// The causes, ordered by severity. Within a severity, nodes come first. Services follow, starting with those that
+    /// have the fewest available instances.
     pub causes: Vec<Cause>,
     /// The affected services by name.
     pub services: BTreeMap<String, Affected>,
 }
 
-/// Failing checks, each with its meaning.
+/// A list of failing checks, each with its fault.
 type Checks = Vec<(Fault, Arc<Check>)>;
 
-/// The facts from which causes are derived.
+/// The input for grouping failures by cause: the failing checks and the affected instances.
 #[derive(Debug, Default)]
 pub struct Findings {
-    /// The failing node checks by node, the most important first.
+    /// The failing node checks by node name, most important first.
     of_nodes: BTreeMap<String, Checks>,
-    /// The failing service checks, the most important first.
+    /// The failing service checks, most important first.
     of_services: Checks,
     /// The services on each failing node.
     hosted: BTreeMap<String, BTreeSet<String>>,
-    /// The deciding fault of each affected instance, by service name, node and lowercase ID.
+    /// The fault of each affected instance. If an instance has several faults, the one with the highest precedence is
+    /// kept. The outer key is the service name, and the inner key is the node and the lowercase instance ID.
     instances: BTreeMap<String, BTreeMap<(String, String), Fault>>,
     totals: BTreeMap<String, usize>,
 }
@@ -163,7 +168,7 @@ impl Findings {
         findings
     }
 
-    /// Returns the names of the nodes that have a failing node check.
+    /// Returns the names of the nodes on which a node-level check is failing.
     #[must_use]
     pub fn failing_nodes(&self) -> Vec<String> {
         self.of_nodes.keys().cloned().collect()
@@ -183,7 +188,7 @@ impl Findings {
         *deciding = fault.min(*deciding);
     }
 
-    /// Returns the names of the affected services. Those with a failing check of their own come first.
+    /// Returns the names of the affected services. Services with a failing service check come first.
     #[must_use]
     pub fn affected_services(&self) -> Vec<String> {
         let own: BTreeSet<&String> = self.of_services.iter().map(|(_, check)| &check.service_name).collect();
@@ -192,12 +197,12 @@ impl Findings {
         names
     }
 
-    /// Records the number of all instances of a service.
+    /// Records the total number of instances of a service.
     pub fn set_total(&mut self, service: &str, instances: usize) {
         self.totals.insert(service.to_owned(), instances);
     }
 
-    /// Groups the checks by cause, and rates the affected services.
+    /// Groups the checks by cause, and determines the severity for each affected service.
     #[must_use]
     pub fn group(&self) -> Report {
         let services: BTreeMap<_, _> = self.instances.keys().map(|name| (name.clone(), self.rate(name))).collect();
@@ -210,7 +215,7 @@ impl Findings {
                 Fault::Dead | Fault::Critical if names.first().is_some_and(is_down) => Severity::Down,
                 _ => Severity::Degraded,
             };
-            // The other results of a dead node are out of date.
+            // The results of a dead node's other checks are out of date.
             let current = if fault == Fault::Dead { &checks[..1] } else { checks };
             Cause {
                 severity,
@@ -246,7 +251,7 @@ impl Findings {
     fn rate(&self, service: &str) -> Affected {
         let faults = || self.instances[service].values();
         let unavailable = faults().filter(|fault| **fault != Fault::Warning).count();
-        // The count comes from a later read, which may lack instances that were removed meanwhile.
+        // The total comes from a later read, which may miss instances that were removed in the meantime.
         let total = self.totals.get(service).map(|total| faults().len().max(*total));
         let severity = if faults().all(|fault| *fault == Fault::Maintenance) {
             Severity::Maintenance
@@ -259,7 +264,7 @@ impl Findings {
     }
 }
 
-/// Returns one short line that says why a check is not passing.
+/// Returns a short line that explains why a check is not passing.
 #[must_use]
 pub fn summary(check: &Check) -> String {
     let first_line = |text: &str| text.lines().map(str::trim).find(|line| !line.is_empty()).map(str::to_owned);
@@ -270,7 +275,8 @@ pub fn summary(check: &Check) -> String {
             .unwrap_or_else(|| "no reason was given".to_owned()),
         (_, None) => format!("{} has no output", check.name),
         (_, Some(line)) => {
-            // The output of an HTTP check has the status before the body, and an error has its cause at the end.
+            // An HTTP check's output starts with the status, followed by the body. An error message ends with its
+            // cause.
             let line = line.split_once(" Output:").map_or(&*line, |(status, _)| status);
             if line.len() > CLAUSE_BYTES { line.rsplit(": ").next().unwrap_or(line) } else { line }.to_owned()
         }
@@ -343,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn summary_is_the_cause() {
+    fn summary_extracts_the_cause() {
         for (output, cause) in [
             (
                 "Get \"http://10.0.1.4:8080/health\": dial tcp 10.0.1.4:8080: connect: connection refused",

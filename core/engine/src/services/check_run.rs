@@ -1,4 +1,5 @@
-//! Check runs: what the agent has its owner check, and the result. The agent alone derives the health from it.
+//! The types for health check runs. The agent asks its driver to run a check, and the driver reports the raw result.
+//! The agent derives the health status from that result.
 
 use std::collections::BTreeMap;
 
@@ -7,88 +8,91 @@ use bytes::Bytes;
 use crate::id::CheckRunId;
 use crate::time::Duration;
 
-/// Limit of output that the owner returns. What is beyond it is only counted.
+/// The maximum number of output bytes that the driver returns. Any further output is only counted.
 pub const OUTPUT_BYTES: usize = 4096;
 
-/// One run of a check.
+/// A request to run a check once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckRun {
-    /// Unique among all open runs.
+    /// The ID of the run, which is unique among all runs in progress.
     pub id: CheckRunId,
-    /// What to check.
+    /// The check to run.
     pub question: CheckKind,
-    /// Limit for the run. A command that takes longer is killed with its whole process group.
+    /// The timeout of the run. If a command exceeds the timeout, it is killed along with its process group.
     pub timeout: Duration,
 }
 
 /// A kind of check, with its target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CheckKind {
-    /// Sends an HTTP request; the status of the response decides.
+    /// Sends an HTTP request. The response's status code determines the health.
     Http {
-        /// URL of the request.
+        /// The URL to request.
         url: String,
-        /// Method of the request, such as `GET`.
+        /// The HTTP method, such as `GET`.
         method: String,
-        /// Additional header fields.
+        /// Additional request headers.
         header: BTreeMap<String, Vec<String>>,
-        /// Body of the request.
+        /// The request body.
         body: String,
-        /// Whether to accept any certificate.
+        /// Whether to skip TLS certificate verification.
         tls_skip_verify: bool,
     },
-    /// Connects to a TCP address. If a name has several addresses, one that accepts the connection is enough.
+    /// Opens a TCP connection. If the host name resolves to several addresses, the check passes if any of them accepts
+    /// the connection.
     Tcp {
-        /// Host and port.
+        /// The target, as `host:port`.
         address: String,
     },
-    /// Asks a gRPC server whether it serves, by its health service.
+    /// Queries the standard health service of a gRPC server.
     Grpc {
-        /// Host and port.
+        /// The target, as `host:port`.
         address: String,
-        /// Name of the service to ask about; empty for the whole server.
+        /// The name of the service to query. An empty name queries the whole server.
         service: String,
-        /// Whether to connect by TLS.
+        /// Whether to use TLS.
         tls: bool,
-        /// Whether to accept any certificate.
+        /// Whether to skip TLS certificate verification.
         tls_skip_verify: bool,
     },
-    /// Runs a command; its exit code decides. Its standard input is closed, and it has a process group of its own.
+    /// Runs a command, whose exit code determines the health. The command runs in its own process group, with its
+    /// standard input closed.
     Command(Command),
-    /// Runs a command in a container; its exit code decides.
+    /// Runs a command in a container. The exit code determines the health.
     Docker {
-        /// Name or ID of the container.
+        /// The container's name or ID.
         container: String,
-        /// The command. `shell` runs it if it is a command line.
+        /// The command to run. A command line is passed to `shell`.
         command: Command,
-        /// Path of the shell, such as `/bin/sh`.
+        /// The path of the shell, such as `/bin/sh`.
         shell: String,
     },
-    /// A check of one of the first three kinds that connects in a way of its own.
+    /// An HTTP, TCP or gRPC check with custom connection options.
     Connecting {
-        /// What to check.
+        /// The underlying check.
         check: Box<CheckKind>,
-        /// What is different about the connection.
+        /// The connection options.
         by: Connection,
     },
-    /// Sends a datagram. The result is [`CheckResult::Connected`] unless it is refused: many services answer nothing.
+    /// Sends a datagram. The result is [`CheckResult::Connected`] unless the datagram is refused, because many UDP
+    /// services never reply.
     Udp {
-        /// Host and port.
+        /// The target, as `host:port`.
         address: String,
     },
-    /// Sends a ping of HTTP/2. The result is [`CheckResult::Connected`] if it is answered.
+    /// Sends an HTTP/2 ping. The result is [`CheckResult::Connected`] if the server replies.
     H2Ping {
-        /// Host and port.
+        /// The target, as `host:port`.
         address: String,
-        /// Whether the connection is encrypted.
+        /// Whether to use TLS.
         tls: bool,
-        /// Whether any certificate will do.
+        /// Whether to skip TLS certificate verification.
         tls_skip_verify: bool,
     },
 }
 
 impl CheckKind {
-    /// Returns the kind without what is different about its connection.
+    /// Returns the underlying check without its connection options.
     #[must_use]
     pub fn plain(&self) -> &Self {
         match self {
@@ -98,17 +102,18 @@ impl CheckKind {
     }
 }
 
-/// What is different about the connection of a check. The default changes nothing.
+/// The connection options of a check. The default values have no effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Connection {
-    /// Name that the server's certificate must have, and that the server is told; empty for the host of the address.
+    /// The server name, which is sent in the TLS handshake and verified against the server's certificate. If it is
+    /// empty, the host from the address is used.
     pub server_name: String,
-    /// For [`CheckKind::Tcp`]: whether the server has to complete a TLS handshake.
+    /// Whether a [`CheckKind::Tcp`] check must also complete a TLS handshake.
     pub tcp_by_tls: bool,
-    /// For [`CheckKind::Tcp`] by TLS: whether to accept any certificate.
+    /// Whether to skip certificate verification when a [`CheckKind::Tcp`] check uses TLS.
     pub tcp_skip_verify: bool,
-    /// For [`CheckKind::Http`]: whether a redirect is the response that decides, and is not followed.
+    /// Whether a [`CheckKind::Http`] check treats a redirect as the final response instead of following it.
     pub keeps_redirects: bool,
 }
 
@@ -121,34 +126,35 @@ pub enum Command {
     Program(Vec<String>),
 }
 
-/// Result of a check run.
+/// The result of a check run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CheckResult {
-    /// For [`CheckKind::Http`]: the server responded.
+    /// The server responded to a [`CheckKind::Http`] check.
     Answered {
-        /// Status code.
+        /// The HTTP status code.
         status: u16,
-        /// Reason phrase.
+        /// The HTTP reason phrase.
         reason: String,
-        /// The last [`OUTPUT_BYTES`] of the body.
+        /// The last [`OUTPUT_BYTES`] bytes of the body.
         body: Bytes,
     },
-    /// For [`CheckKind::Tcp`]: the connection was accepted. For [`CheckKind::Grpc`]: the service serves.
+    /// The check succeeded without output. For example, a [`CheckKind::Tcp`] connection was accepted, or a
+    /// [`CheckKind::Grpc`] service is serving.
     Connected,
-    /// For commands: the command has ended.
+    /// The command exited.
     Exited {
-        /// Exit code; `None` if a signal killed the command.
+        /// The exit code, or `None` if a signal killed the command.
         code: Option<i32>,
-        /// The last [`OUTPUT_BYTES`] of standard output and standard error.
+        /// The last [`OUTPUT_BYTES`] bytes of standard output and standard error.
         output: Bytes,
-        /// Size of the whole output in bytes.
+        /// The total size of the output, in bytes.
         total: u64,
     },
-    /// The run took too long and was ended.
+    /// The run exceeded its timeout and was aborted.
     TimedOut,
-    /// The check could not be run, or nothing answered.
+    /// The check could not be run, or the target did not respond.
     Failed {
-        /// The reason, for operators.
+        /// A description of the failure for operators.
         reason: String,
     },
 }

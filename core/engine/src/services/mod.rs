@@ -1,4 +1,5 @@
-//! What one agent does for its own machine.
+//! The features that an agent provides on its own node: service registrations, health checks, DNS, user events and
+//! remote execution.
 
 pub mod causes;
 pub mod check_run;

@@ -1,4 +1,5 @@
-//! Read snapshots of the store, for reads that need not enter the engine.
+//! Read-only copies of the store. The agent publishes these views so that other threads can answer reads without
+//! involving the agent's thread.
 
 pub(crate) mod queries;
 pub(crate) mod read;
@@ -26,8 +27,8 @@ use crate::state::authorize;
 use crate::state::store::{Store, StoreQuery};
 use crate::time::{Duration, Instant};
 
-/// A read snapshot of the store, with what its server knew when it was taken. Cheap to clone; any thread may read from
-/// it.
+/// A read-only copy of the store, with the server's raft and gossip status at the time of the copy. A view is cheap to
+/// clone, and any thread may read from it.
 #[derive(Clone, Debug)]
 pub struct View {
     config: Arc<Config>,
@@ -35,40 +36,44 @@ pub struct View {
     status: Status,
     leader: Option<SocketAddr>,
     members: Arc<Configuration>,
-    /// The log entry with these members.
+    /// The index of the log entry that contains `members`.
     members_index: Index,
     applied: Position,
-    /// The members as of the last applied entry, and the log entry with them.
+    /// The raft configuration as of the last applied entry. It is paired with the index of the configuration's own log
+    /// entry.
     applied_members: (Index, Arc<Configuration>),
     is_leader: bool,
-    /// Default reads may be answered before this; see [`Raft::lease_until`].
+    /// The end of the leader's lease. Until then, the view may answer reads in the default consistency mode. See
+    /// [`Raft::lease_until`].
     lease_until: Instant,
     last_contact: Instant,
-    /// The latest read snapshot of the gossip pool.
+    /// The latest read-only copy of the gossip pool's state.
     pool_view: Arc<PoolView>,
     statistics: AgentStatistics,
 }
 
-/// Numbers that only statistics show.
+/// Values that are used only for the agent's statistics.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AgentStatistics {
     /// The number of invalid messages that were dropped.
     pub(crate) dropped: u64,
     /// The last entry of the newest snapshot on disk.
     pub(crate) snapshot: Option<Position>,
-    /// The numbers of services and checks of the agent.
+    /// The number of services and checks that are registered with the agent.
     pub(crate) registered: Counts,
-    /// The cause of a refusal that keeps the catalog out of sync with them.
+    /// The reason why the servers refuse to sync the agent's services and checks to the catalog.
     pub(crate) sync_failure: Option<Arc<str>>,
 }
 
 impl View {
-    /// Returns the tokens with rules for things that are unknown here, which count as absent, and the index of the last change of any token.
+    /// Returns the index of the last change to any token, and the tokens that have rules for unknown resources. Such
+    /// rules are ignored.
     pub fn misunderstood_tokens(&self) -> (Index, impl Iterator<Item = &Token>) {
         self.store.misunderstood_tokens()
     }
 
-    /// `is_ready` says whether this server leads and serves calls: until it does, its view names no leader.
+    /// Creates a view. `is_ready` is true if this server is the leader and is ready to serve calls. On a leader that is
+    /// not ready yet, the view reports no leader.
     pub(crate) fn new(
         config: &Arc<Config>,
         raft: &Raft,
@@ -95,17 +100,18 @@ impl View {
         }
     }
 
-    /// Returns its store, for the next view.
+    /// Returns the store, so that the next view can share it.
     pub(crate) const fn shared_store(&self) -> &Arc<Store> {
         &self.store
     }
 
-    /// Makes a view that leaves default reads to the agent, as if the leader had no lease.
+    /// Returns this view without the leader's lease. Reads in the default consistency mode then go to the agent's
+    /// thread.
     pub(crate) fn without_lease(self) -> Self {
         Self { lease_until: Instant::ZERO, ..self }
     }
 
-    /// Returns whether both views would give the same answers (statistics apart).
+    /// Returns whether both views would give the same answers, apart from statistics.
     pub(crate) fn is_equivalent_to(&self, other: &Self) -> bool {
         self.store.index() == other.store.index()
             && Arc::ptr_eq(&self.config, &other.config)
@@ -119,16 +125,20 @@ impl View {
             && self.statistics.sync_failure == other.statistics.sync_failure
     }
 
-    /// Returns the answer to a call, if this view alone suffices: for a stale read, or a default read on a leader
-    /// within its lease, that need not block; for the status; for the agent itself. `None` sends the call to the
-    /// engine. `now` must be read from the clock after the call arrived. A call without a token gets the agent's
-    /// default one.
+    /// Answers a call from this view, or returns `None` if the call must go to the agent's thread.
+    ///
+    /// A view answers status requests, requests for the agent's own information, and reads that do not block. Such a
+    /// read must use the stale consistency mode, or the default mode on a leader whose lease is valid. `now` must be
+    /// read from the clock after the call arrived. A call without a token uses the agent's default token.
     #[must_use]
     pub fn answer(&self, now: Instant, call: &Call) -> Option<Reply> {
         match &call.request {
-            // A client agent can only answer for itself.
+            // A client agent has no store, so it answers only requests about the agent itself.
             request if !self.config.server && !matches!(request, Request::Agent(_)) => None,
             Request::Refined(_) => self.answer_refined(now, call.clone()),
+            // Leave this read to the agent, whose store caches the replayed changes. Each view would have to replay
+            // them again.
+            Request::History(_) if self.store.has_deferred_history() => None,
             Request::Status(_) if call.datacenter.as_ref().is_some_and(|name| *name != self.config.datacenter) => None,
             // The engine fills in the caller's token.
             Request::Acl(acl::Request::Query { query: acl::Query::Own(id), .. }) if id.is_empty() => None,
@@ -137,7 +147,7 @@ impl View {
                 let voters = self.members.servers.values().filter(|server| server.voter);
                 Some(Ok(Response::Peers(voters.map(|server| server.address).collect())))
             }
-            // The engine finds out who may know that.
+            // The engine resolves the token and checks its permission.
             request @ Request::Agent(agent::Request::AgentInfo)
                 if call.token.is_some() && authorize::needs_token(&self.config, request) =>
             {
@@ -148,15 +158,16 @@ impl View {
         }
     }
 
-    /// Answers a refined read. If this server is too stale for it, the engine asks the leader.
+    /// Answers a read that has a `Refinement`, such as a filter or a staleness limit. Returns `None` if this server is
+    /// too stale for the read. The engine then queries the leader.
     fn answer_refined(&self, now: Instant, mut call: Call) -> Option<Reply> {
         let refinement = Refinement::take(&mut call, &self.config.datacenter)?;
         let mut reply = self.answer(now, &call)?;
         (!refinement.is_too_stale(&mut reply)).then(|| refinement.finish(reply))
     }
 
-    /// Returns whether [`answer`](Self::answer) goes through so much data that a thread which serves others, too, should not
-    /// wait for it.
+    /// Returns whether [`answer`](Self::answer) would scan a lot of data. Such a call should not run on a thread that
+    /// also serves other requests.
     #[must_use]
     pub fn takes_long(&self, request: &Request) -> bool {
         match request {
@@ -171,7 +182,7 @@ impl View {
                 refined.criteria().is_some_and(|criteria| !criteria.expression.is_empty())
                     || self.takes_long(&refined.request)
             }
-            // A row of the catalog takes several look-ups.
+            // Each catalog row needs several lookups.
             request => StoreQuery::of(request).is_some_and(|query| self.store.goes_through(query, LONG / 8)),
         }
     }
@@ -182,32 +193,30 @@ impl View {
             return None;
         }
         if self.config.limits.rates.reads.is_some() {
-            // The engine counts the read.
+            // The engine applies the rate limit.
             return None;
         }
         if let Some(datacenter) = call.datacenter.as_ref().filter(|name| **name != self.config.datacenter) {
-            // The engine knows the way.
+            // The engine forwards the call if the datacenter is known.
             let is_known = self.pool_view.datacenters.contains(datacenter);
             return (!is_known).then_some(Err(Error::NoPathToDatacenter));
         }
         if !authorize::keeps_tokens(&self.config) && authorize::needs_token(&self.config, &call.request) {
-            // The engine finds out what the token allows.
+            // The engine resolves the token.
             return None;
         }
-        if let Request::Txn(txn) = &call.request {
-            // The core says what is wrong with it.
-            self.config.limits.check_txn(txn).ok()?;
-        }
+        // The engine reports the error of a request that exceeds a limit.
+        self.config.limits.check_request(&call.request).ok()?;
         if let Request::Acl(request) = &call.request
             && let Some(reply) = authorize::without_tokens(&self.config, request)
         {
-            // The engine asks the datacenter that stores them.
+            // The engine forwards the request to the datacenter that stores the tokens.
             return Some(reply).filter(|reply| *reply != Err(Error::NoPathToDatacenter));
         }
         let token = call.token.as_deref().filter(|token| !token.is_empty()).or(self.config.acl.token.as_deref());
         let authority = match authorize::authorize(&self.config, &self.store, now, token, &call.request) {
             Ok(authority) => authority,
-            // The engine logs the refusal.
+            // The engine logs the denial.
             Err(Error::Lacks { .. }) => return None,
             Err(error) => return Some(Err(error)),
         };
@@ -232,7 +241,7 @@ impl View {
         ReadMeta { index: Index(0), known_leader: self.leader(now).is_some(), last_contact: self.contact_age(now) }
     }
 
-    /// Returns the answer to a read that never blocks; `None` for any other request.
+    /// Answers a read that never blocks. Returns `None` for any other request.
     pub(crate) fn look(&self, now: Instant, request: &Request) -> Option<Response> {
         let meta = || ReadMeta { index: self.store.visible_index().max(Index(1)), ..self.read_meta(now) };
         match request {
@@ -266,8 +275,8 @@ impl View {
         )
     }
 
-    /// Returns the leader's address. A view that is old names this server no more: it may have been deposed since, while
-    /// something kept it from saying so.
+    /// Returns the leader's address. An outdated view never reports this server as the leader, because the server may
+    /// have been deposed while it was unable to publish a new view.
     fn leader(&self, now: Instant) -> Option<SocketAddr> {
         self.leader.filter(|_| !self.is_leader || !self.is_outdated(now))
     }
@@ -280,7 +289,8 @@ impl View {
         }
     }
 
-    /// Returns whether this server has led, and heard of no quorum for so long that another may.
+    /// Returns whether this server's lease expired more than an election timeout ago. If so, another server may have
+    /// become the leader.
     fn is_outdated(&self, now: Instant) -> bool {
         self.lease_until != Instant::ZERO && self.lease_until + self.config.raft.election_timeout < now
     }
@@ -302,10 +312,16 @@ impl View {
         &self.store
     }
 
-    /// Returns the configuration, with the tokens that the agent was given since its start.
+    /// Returns the configuration, including the tokens that were set after the agent started.
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.config
+    }
+
+    /// Returns the raft configuration, which is empty on a client agent.
+    #[must_use]
+    pub const fn servers(&self) -> &Arc<Configuration> {
+        &self.members
     }
 
     /// Returns the index of the last log entry in this view.
@@ -323,7 +339,7 @@ impl View {
         }
     }
 
-    /// Returns the last contact as Consul shows it: `0` on the leader, `never`, or the time since then.
+    /// Formats the last contact with the leader as Consul does: `0` on the leader, `never`, or the elapsed time.
     fn last_contact_text(&self, now: Instant) -> String {
         match self.contact_age(now) {
             Duration::ZERO if self.is_leader => "0".to_owned(),
@@ -353,7 +369,7 @@ impl View {
             ("agent".to_owned(), section(&agent)),
             ("peers".to_owned(), section(&[("dropped_messages", self.statistics.dropped.to_string())])),
             ("build".to_owned(), section(&build)),
-            // That it can collect what commands on other nodes write: see `exec/collector.rs`.
+            // Advertises that this agent can collect the output of remote commands. See `exec/collector.rs`.
             ("exec".to_owned(), section(&[("collects", "true".to_owned())])),
             ("serf_lan".to_owned(), self.pool_view.lan.clone()),
         ]);
@@ -410,19 +426,19 @@ fn section(rows: &[(&str, String)]) -> Section {
     rows.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect()
 }
 
-/// Raft's protocol version in the statistics: servers are identified by their IDs, as in Consul's version 3.
+/// The raft protocol version shown in the statistics. Servers are identified by their IDs, as in Consul's version 3.
 const PROTOCOL_VERSION: &str = "3";
 
-/// The version of the snapshot format in the statistics.
+/// The snapshot format version shown in the statistics.
 const SNAPSHOT_VERSION: &str = "1";
 
-/// Returns whether a server may answer a read of this consistency at once, without confirming its leadership with a
-/// quorum.
+/// Returns whether a server may answer a read immediately in this consistency mode, without first confirming its
+/// leadership with a quorum.
 pub(crate) fn is_certain(consistency: Consistency, now: Instant, lease_until: Instant) -> bool {
     match consistency {
         Consistency::Stale => true,
         Consistency::Default => now < lease_until,
-        // The only voter need not ask any other.
+        // A sole voter is a quorum by itself, so its lease never expires.
         Consistency::Consistent => lease_until == Instant::NEVER,
     }
 }

@@ -1,8 +1,9 @@
-//! The watches of blocked calls: on a key, on a prefix, or on a topic.
+//! An index of the keys, prefixes and topics that blocked calls are watching. After a change, the agent uses this index
+//! to find which calls to wake.
 //!
-//! Finding the calls that the change of a key wakes takes two lookups and one more for each distinct length of the
-//! watched prefixes; for a topic it takes one lookup. The number of other calls does not matter. A watch says that a
-//! result may have changed; the store knows whether it did.
+//! A change to a key costs two lookups, plus one for each distinct length among the watched prefixes. A change to a
+//! topic costs one lookup. The cost does not depend on the number of unaffected calls. A triggered watch means only
+//! that a result may have changed, so the call must query the store again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,18 +16,19 @@ use crate::state::store::{StoreChange, StoreQuery, Topic};
 /// The target of a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Interest {
-    /// A change of this key.
+    /// A change to this key.
     Key(Key),
-    /// A change of any key with this prefix; empty for all keys.
+    /// A change to any key with this prefix. The empty prefix matches all keys.
     Prefix(Key),
-    /// A change of the results under this topic.
+    /// A change to the query results that this topic covers.
     Topic(Topic),
-    /// A change outside the store: a user event, or a service of this agent.
+    /// A change outside the store: a user event, or a change to one of this agent's services.
     Local,
 }
 
 impl Interest {
-    /// Returns the watch that covers every change of a read's result; `None` if the request is a write.
+    /// Returns the interest to register for a query, or `None` if the request is a write. Every change to the query's
+    /// result triggers this interest.
     #[must_use]
     pub fn of<'a>(query: impl Into<StoreQuery<'a>>) -> Option<Self> {
         match query.into() {
@@ -43,21 +45,23 @@ impl Interest {
     }
 }
 
-/// The maximum number of keys and prefixes, and of services, that one stream registers.
+/// The maximum number of services that one stream watches individually. The same limit applies separately to the
+/// stream's keys and prefixes.
 const STREAM_INTERESTS: usize = 16;
 
-/// The watch of a change stream. It covers the stream's selection with a bounded number of interests, so that blocking takes the same
-/// time and memory for any number of selectors. A stream that wakes needlessly finds nothing in the journal, and blocks again.
+/// The watch of a change stream. The watch covers the stream's selection with a bounded number of interests. Blocking
+/// therefore takes the same time and memory for any number of selectors. A stream that is woken spuriously finds
+/// nothing in the journal and blocks again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StreamWatch {
     /// Distinct keys, prefixes and topics.
     interests: Vec<Interest>,
-    /// Whether a change of any service wakes the stream.
+    /// Whether a change to any service wakes the stream.
     has_any_service: bool,
 }
 
 impl StreamWatch {
-    /// Returns a watch that every change of the selection wakes.
+    /// Returns a watch that is triggered by every change within the selection.
     pub(crate) fn of(selection: &Selection) -> Self {
         let cover = |group: &[KeyRange]| match group {
             [KeyRange { start, is_prefix: false }] => Interest::Key(start.clone()),
@@ -96,19 +100,19 @@ pub struct Watches {
     topics: BTreeMap<Topic, BTreeSet<Ticket>>,
     local: BTreeSet<Ticket>,
     streams: BTreeMap<Ticket, StreamWatch>,
-    /// The streams that a change of any service wakes.
+    /// The streams that are woken by a change to any service.
     any_service: BTreeSet<Ticket>,
 }
 
 impl Watches {
-    /// Makes `call` wait for `interest` instead of anything that it waited for before.
+    /// Registers `interest` for `call`, replacing the call's previous watch.
     pub fn add(&mut self, call: Ticket, interest: Interest) {
         self.remove(call);
         self.link(call, &interest);
         self.interests.insert(call, interest);
     }
 
-    /// Makes the read of a change stream wait for its selection instead of anything that it waited for before.
+    /// Registers the watch of a change stream for `call`, replacing the call's previous watch.
     pub(crate) fn add_stream(&mut self, call: Ticket, watch: StreamWatch) {
         self.remove(call);
         watch.interests.iter().for_each(|interest| self.link(call, interest));
@@ -139,7 +143,7 @@ impl Watches {
         }
     }
 
-    /// Removes the watch of `call`, if any: it was answered, or its client has disconnected.
+    /// Removes the watch of `call`, if any. Used when the call is answered or its client disconnects.
     pub fn remove(&mut self, call: Ticket) {
         if let Some(interest) = self.interests.remove(&call) {
             self.unlink(call, interest);
@@ -155,13 +159,13 @@ impl Watches {
                 self.local.remove(&call);
             }
             Interest::Key(key) => {
-                leave(&mut self.keys, &key, call);
+                remove_from_set(&mut self.keys, &key, call);
             }
             Interest::Topic(topic) => {
-                leave(&mut self.topics, &topic, call);
+                remove_from_set(&mut self.topics, &topic, call);
             }
             Interest::Prefix(prefix) => {
-                let last = leave(&mut self.prefixes, &prefix, call);
+                let last = remove_from_set(&mut self.prefixes, &prefix, call);
                 if last {
                     let count = self.lengths.get_mut(&prefix.len()).expect("each watched prefix is counted");
                     *count -= 1;
@@ -173,7 +177,7 @@ impl Watches {
         }
     }
 
-    /// Adds all calls that a change wakes to `into`.
+    /// Finds the calls that are woken by a change, and adds them to `into`.
     pub fn touched(&self, touch: &StoreChange, into: &mut BTreeSet<Ticket>) {
         let key = match touch {
             StoreChange::Key(key) => key,
@@ -192,7 +196,7 @@ impl Watches {
         }
     }
 
-    /// Adds the calls that wait for any key below a prefix.
+    /// Finds the calls that watch any key under `prefix`, and adds them to `into`.
     fn touched_under(&self, prefix: &Key, into: &mut BTreeSet<Ticket>) {
         fn below<'w>(
             sets: &'w BTreeMap<Key, BTreeSet<Ticket>>,
@@ -213,7 +217,7 @@ impl Watches {
         self.local.iter().copied()
     }
 
-    /// Returns the waiting reads of change streams.
+    /// Returns the blocked calls that read change streams.
     pub(crate) fn streams(&self) -> impl Iterator<Item = Ticket> {
         self.streams.keys().copied()
     }
@@ -224,15 +228,15 @@ impl Watches {
         self.interests.len() + self.streams.len()
     }
 
-    /// Returns whether no call waits.
+    /// Returns whether there are no waiting calls.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.interests.is_empty() && self.streams.is_empty()
     }
 }
 
-/// Removes `call` from the set under `key`, and returns whether that removed the set.
-fn leave<K: Ord>(sets: &mut BTreeMap<K, BTreeSet<Ticket>>, key: &K, call: Ticket) -> bool {
+/// Removes `call` from the set stored under `key`. Returns `true` if the set became empty and was removed.
+fn remove_from_set<K: Ord>(sets: &mut BTreeMap<K, BTreeSet<Ticket>>, key: &K, call: Ticket) -> bool {
     let calls = sets.get_mut(key).expect("a blocked call is registered under the key that it watches");
     calls.remove(&call);
     let last = calls.is_empty();
@@ -380,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_watch_what_they_read() {
+    fn kv_reads_watch_their_key_or_prefix() {
         let (name, read) = (Key::from_static(b"a/"), ReadOptions::default());
         let get = Request::Get { key: name.clone(), read: read.clone() };
         let list = Request::List { prefix: name.clone(), read: read.clone() };

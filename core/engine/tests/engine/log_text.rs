@@ -1,10 +1,10 @@
-//! Redaction and truncation of text for logs.
+//! Tests of the redaction and truncation of text for logs.
 
 use lictor_core::log_text::{redact, truncate};
 use proptest::prelude::*;
 
 #[test]
-fn secrets_are_masked_and_the_rest_stays() {
+fn only_secrets_are_masked() {
     for (text, redacted) in [
         (r#"Get "http://user:hunter2@h:1/a": refused"#, r#"Get "http://user:***@h:1/a": refused"#),
         ("socks5://:p@ss:w@[::1]:1 and https://u:pa/s#s@h", "socks5://:***@[::1]:1 and https://u:***@h"),
@@ -38,7 +38,7 @@ fn secrets_are_masked_and_the_rest_stays() {
 }
 
 #[test]
-fn long_text_is_cut_between_characters() {
+fn long_text_is_truncated_at_a_character_boundary() {
     assert_eq!(truncate("aäb", 4), "aäb");
     assert_eq!(truncate("aäb", 2), "a... (4 bytes)");
 }

@@ -1,4 +1,5 @@
-//! The engine's integration tests, in one binary: each more would link the whole engine once more.
+//! The engine's integration tests. They share one binary, because each additional binary would link the whole engine
+//! again.
 
 mod log_text;
 mod registrations;

@@ -1,4 +1,4 @@
-//! What a member says is bounded: no claim is the last one, and members that do not exist do not fill the pool.
+//! Tests of the limits on untrusted input: every claim can be refuted, and fake members cannot fill the pool.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::pool::{Pool, address};
 use crate::seconds;
 
 #[test]
-fn absurd_claims_expel_nobody_for_good() {
+fn huge_incarnations_do_not_expel_a_member_permanently() {
     let (name, from) = (Name::from("n2"), Name::from("n3"));
     for incarnation in [1 << 62, (1 << 62) + (1 << 20), (1 << 62) + (1 << 21), u64::MAX - 1, u64::MAX].map(Incarnation)
     {
@@ -42,8 +42,8 @@ fn absurd_claims_expel_nobody_for_good() {
     }
 }
 
-/// Returns a request for a full state that names `count` members that do not exist.
-fn invented(pool: &Pool, count: usize, state: State) -> Vec<u8> {
+/// Returns a push/pull request that lists `count` fake members.
+fn fake_members_request(pool: &Pool, count: usize, state: State) -> Vec<u8> {
     let record = |n: usize| Record {
         name: Name::from(format!("ghost{n}").as_str()),
         incarnation: Incarnation(1),
@@ -68,7 +68,7 @@ fn invented(pool: &Pool, count: usize, state: State) -> Vec<u8> {
 }
 
 #[test]
-fn one_stream_brings_few_members_that_do_not_exist() {
+fn single_stream_adds_a_limited_number_of_fake_members() {
     for state in [State::Alive, State::Suspect, State::Dead, State::Left] {
         let mut pool = Pool::new(10);
         pool.options.max_newcomers = 64;
@@ -79,7 +79,7 @@ fn one_stream_brings_few_members_that_do_not_exist() {
             }
         }
         pool.run(seconds(5));
-        let stream = invented(&pool, 5000, state);
+        let stream = fake_members_request(&pool, 5000, state);
         pool.with("n1", |gossip, now| gossip.handle_stream(now, address(999), &stream));
         pool.run(seconds(60));
         for (name, gossip) in pool.up() {
@@ -89,7 +89,7 @@ fn one_stream_brings_few_members_that_do_not_exist() {
 }
 
 #[test]
-fn large_pool_is_learnt_in_a_few_exchanges() {
+fn large_pool_is_discovered_in_a_few_exchanges() {
     let mut pool = Pool::joined(11, 300);
     pool.options.max_newcomers = 16;
     pool.start("late", address(400), false);

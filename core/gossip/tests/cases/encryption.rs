@@ -1,4 +1,4 @@
-//! Encrypted pools: who is kept out, how keys are replaced, and how encryption is switched on while the pool goes on.
+//! Tests of encrypted pools: rejecting outsiders, rotating keys, and enabling encryption in a running pool.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use lictor_gossip::{Event, Gossip, Key, KeyDecision, KeyOperation, KeyOutcome, K
 use crate::pool::{Pool, address, key};
 use crate::seconds;
 
-/// Creates an encrypted pool of machines `n1` … that know each other.
+/// Creates an encrypted pool of `count` nodes that all know each other. The nodes are named `n1`, `n2` and so on.
 fn encrypted(seed: u64, count: usize) -> Pool {
     let mut pool = Pool::new(seed);
     pool.keys.0 = vec![1];
@@ -24,13 +24,13 @@ fn encrypted(seed: u64, count: usize) -> Pool {
     pool
 }
 
-/// Carries out an operation on all keyrings, and returns its result.
+/// Runs a keyring operation from the node `at` and returns its outcome.
 fn operate(pool: &mut Pool, at: &str, operation: KeyOperation) -> KeyOutcome {
     let id = pool.with(at, |gossip, now| gossip.query_keys(now, operation)).unwrap();
     answer(pool, at, id)
 }
 
-/// Waits for the last answer to an operation.
+/// Waits for the outcome of the keyring operation `id`.
 fn answer(pool: &mut Pool, at: &str, id: u64) -> KeyOutcome {
     let answer = |pool: &Pool| {
         pool.machines[at].events.iter().rev().find_map(|(_, event)| match event {
@@ -47,7 +47,7 @@ fn failures(pool: &Pool) -> usize {
 }
 
 #[test]
-fn strangers_are_kept_out_and_counted_by_reason() {
+fn nodes_without_the_key_are_rejected_and_counted_by_reason() {
     let mut pool = encrypted(1, 3);
     for (n, name, keys) in [(10, "other-key", vec![2]), (11, "no-key", vec![])] {
         pool.keys.0 = keys;
@@ -61,13 +61,13 @@ fn strangers_are_kept_out_and_counted_by_reason() {
     let is_refused = |event: &Event| matches!(event, Event::RefusedPacket { .. });
     let is_answered = |event: &Event| matches!(event, Event::JoinFailed { .. });
     assert_eq!((pool.count(is_refused), pool.count(is_answered)), (2, 2), "both sides tell");
-    // What an unencrypted packet says does not count either.
+    // Claims in an unencrypted packet are ignored too.
     pool.inject("n1", &Message::Left { name: Name::from("n2"), incarnation: Incarnation(9) });
     assert!(pool.all_see("n2", Status::Alive) || pool.machines["n1"].gossip.as_ref().unwrap().live() == 3);
 }
 
 #[test]
-fn keys_are_replaced_without_losing_anybody() {
+fn key_rotation_causes_no_failures() {
     for (seed, count, loss) in [(1, 3, 0), (2, 8, 15), (3, 40, 10)] {
         let mut pool = encrypted(seed, count);
         pool.clear_events();
@@ -91,10 +91,10 @@ fn keys_are_replaced_without_losing_anybody() {
 }
 
 #[test]
-fn key_that_a_member_lacks_is_not_used_by_anybody() {
+fn key_is_not_activated_while_a_member_lacks_it() {
     let mut pool = encrypted(4, 5);
     pool.clear_events();
-    // n5 is cut off for a while, but not long enough to be declared dead.
+    // n5 is partitioned briefly, not long enough to be declared dead.
     pool.partition(&["n5".to_owned()]);
     let outcome = operate(&mut pool, "n1", KeyOperation::Install(key(2)));
     assert_eq!(outcome.errors.keys().map(Name::as_str).collect::<Vec<_>>(), ["n5"]);
@@ -116,7 +116,7 @@ fn key_that_a_member_lacks_is_not_used_by_anybody() {
 }
 
 #[test]
-fn member_that_gets_streams_only_is_asked_by_stream() {
+fn key_request_falls_back_to_a_stream() {
     let mut pool = encrypted(5, 4);
     pool.deaf.insert("n3".to_owned());
     let outcome = operate(&mut pool, "n1", KeyOperation::Install(key(2)));
@@ -124,7 +124,7 @@ fn member_that_gets_streams_only_is_asked_by_stream() {
 }
 
 #[test]
-fn encryption_is_switched_on_member_by_member() {
+fn encryption_is_enabled_by_rolling_restarts() {
     let mut pool = Pool::joined(6, 5);
     pool.clear_events();
     let rounds = [(false, false), (false, true), (true, true)];
@@ -145,7 +145,7 @@ fn encryption_is_switched_on_member_by_member() {
 }
 
 #[test]
-fn keys_are_neither_told_nor_taken_in_plain_text() {
+fn keys_are_never_sent_or_accepted_in_plaintext() {
     let mut pool = Pool::new(7);
     pool.keys = (vec![1], false, false);
     pool.start("n1", address(1), false);
@@ -165,7 +165,7 @@ fn keys_are_neither_told_nor_taken_in_plain_text() {
 }
 
 #[test]
-fn recorded_packets_do_not_bring_a_removed_key_back() {
+fn replayed_packets_do_not_restore_a_removed_key() {
     let mut pool = encrypted(9, 3);
     let keys = |pool: &Pool| -> Vec<usize> {
         pool.up().map(|(_, gossip)| gossip.encryption().unwrap().keyring.keys().len()).collect()
@@ -176,7 +176,7 @@ fn recorded_packets_do_not_bring_a_removed_key_back() {
         recorded.extend(pool.in_flight());
         pool.run(Duration::from_micros(50));
     }
-    // The command ends once all answers are there.
+    // Let the install operation finish, which requires all replies.
     pool.run(seconds(1));
     assert!(operate(&mut pool, "n1", KeyOperation::Remove(key(2))).errors.is_empty());
     for packet in recorded {
@@ -186,13 +186,13 @@ fn recorded_packets_do_not_bring_a_removed_key_back() {
     }
     pool.run(seconds(5));
     assert_eq!(keys(&pool), [1, 1, 1]);
-    // Nor do they hinder the next change.
+    // The replayed packets do not block the next change either.
     assert!(operate(&mut pool, "n2", KeyOperation::Install(key(3))).errors.is_empty());
     assert_eq!(keys(&pool), [2, 2, 2]);
 }
 
 #[test]
-fn pool_without_keys_says_so() {
+fn key_operations_fail_without_encryption() {
     let mut pool = Pool::joined(8, 3);
     let listed = operate(&mut pool, "n1", KeyOperation::List);
     assert_eq!(listed.errors[&Name::from("n1")], "Keyring is empty (encryption not enabled)");
@@ -204,8 +204,8 @@ fn ring(gossip: &Gossip) -> &[Key] {
     gossip.encryption().unwrap().keyring.keys()
 }
 
-/// Checks that each running member can read what any other one sends.
-fn check_all_are_heard(pool: &Pool, context: &str) {
+/// Asserts that every running member can decrypt the packets of every other member.
+fn assert_all_can_decrypt(pool: &Pool, context: &str) {
     for (sender, one) in pool.up() {
         for (receiver, other) in pool.up() {
             assert!(ring(other).contains(&ring(one)[0]), "{context}: {sender} is not heard by {receiver}");
@@ -213,13 +213,13 @@ fn check_all_are_heard(pool: &Pool, context: &str) {
     }
 }
 
-/// Carries out an operation and returns how many members it has named, with the first of the reasons.
-fn named(outcome: &KeyOutcome) -> (Vec<&str>, &str) {
+/// Returns the names of the members that have an error in `outcome`, and the first error message.
+fn member_errors(outcome: &KeyOutcome) -> (Vec<&str>, &str) {
     (outcome.errors.keys().map(Name::as_str).collect(), outcome.errors.values().next().map_or("", String::as_str))
 }
 
 #[test]
-fn commands_at_once_lock_nobody_out_wherever_they_end() {
+fn concurrent_or_interrupted_key_operations_never_lock_a_member_out() {
     let (mut done, mut halves) = (0, 0);
     for seed in 0..400 {
         let mut pool = encrypted(seed, 3);
@@ -229,16 +229,16 @@ fn commands_at_once_lock_nobody_out_wherever_they_end() {
         let used = pool.with("n3", |gossip, now| gossip.query_keys(now, KeyOperation::Use(key(2)))).unwrap();
         pool.run(Duration::from_micros(seed * 37 % 30_000));
         pool.with("n1", |gossip, now| gossip.query_keys(now, KeyOperation::Remove(key(2)))).unwrap();
-        // At any moment of the three steps, each of which takes up to twice the latency.
+        // The crash can hit any of the three steps, each of which takes up to twice the latency.
         let dies_after = (seed % 2 == 0).then_some(seed * 13 % (1 + 12 * (1 + seed % 40)));
-        // What is lost is sent again, but not by a dead member.
+        // A dead member cannot resend lost packets, so loss can leave the operation half done.
         pool.loss_percent = if dies_after.is_some() { 30 } else { 0 };
         for step in 0..600 {
             pool.run(Duration::from_micros(500));
             if dies_after == Some(step) {
                 pool.kill(if seed % 4 == 0 { "n1" } else { "n3" });
             }
-            check_all_are_heard(&pool, &format!("seed {seed}, step {step}"));
+            assert_all_can_decrypt(&pool, &format!("seed {seed}, step {step}"));
         }
         let rings: BTreeSet<Vec<Vec<u8>>> =
             pool.up().map(|(_, it)| ring(it).iter().map(|key| key.as_bytes().to_vec()).collect()).collect();
@@ -254,7 +254,7 @@ fn commands_at_once_lock_nobody_out_wherever_they_end() {
 }
 
 #[test]
-fn member_that_has_failed_is_named_and_keeps_its_key() {
+fn failed_member_is_reported_and_keeps_its_key() {
     let mut pool = encrypted(11, 4);
     assert!(operate(&mut pool, "n1", KeyOperation::Install(key(2))).errors.is_empty());
     pool.partition(&["n4".to_owned()]);
@@ -263,16 +263,16 @@ fn member_that_has_failed_is_named_and_keeps_its_key() {
     });
     for operation in [KeyOperation::Use(key(2)), KeyOperation::Remove(key(2)), KeyOperation::Install(key(3))] {
         let outcome = operate(&mut pool, "n2", operation.clone());
-        assert_eq!((outcome.members, named(&outcome).0), (4, vec!["n4"]), "{operation:?}");
-        assert!(named(&outcome).1.starts_with("the member has failed"), "{outcome:?}");
+        assert_eq!((outcome.members, member_errors(&outcome).0), (4, vec!["n4"]), "{operation:?}");
+        assert!(member_errors(&outcome).1.starts_with("the member has failed"), "{outcome:?}");
     }
     let listed = operate(&mut pool, "n2", KeyOperation::List);
-    assert_eq!((listed.members, named(&listed).0, listed.keys[0].1), (4, vec!["n4"], 3));
-    // Nor does the lone member change its keys.
-    assert_eq!(named(&operate(&mut pool, "n4", KeyOperation::Use(key(2)))).0, ["n1", "n2", "n3"]);
+    assert_eq!((listed.members, member_errors(&listed).0, listed.keys[0].1), (4, vec!["n4"], 3));
+    // The isolated member cannot change its keys either.
+    assert_eq!(member_errors(&operate(&mut pool, "n4", KeyOperation::Use(key(2)))).0, ["n1", "n2", "n3"]);
     pool.partition(&[]);
     pool.run_until(seconds(90), Pool::agree);
-    check_all_are_heard(&pool, "after the partition");
+    assert_all_can_decrypt(&pool, "after the partition");
     pool.kill("n4");
     pool.run_until(seconds(60), |pool| pool.all_see("n4", Status::Failed));
     pool.with("n1", |gossip, now| gossip.force_leave(now, "n4", false));
@@ -280,7 +280,7 @@ fn member_that_has_failed_is_named_and_keeps_its_key() {
 }
 
 #[test]
-fn member_that_was_not_met_yet_is_awaited_and_then_named() {
+fn undiscovered_member_is_awaited_and_then_reported() {
     let mut pool = Pool::new(12);
     pool.keys.0 = vec![1, 2];
     for n in 1..=2 {
@@ -293,8 +293,8 @@ fn member_that_was_not_met_yet_is_awaited_and_then_named() {
     };
     let id = begin(&mut pool);
     let outcome = answer(&mut pool, "n1", id);
-    assert_eq!((outcome.members, named(&outcome).0), (2, vec!["n2"]));
-    check_all_are_heard(&pool, "before they met");
+    assert_eq!((outcome.members, member_errors(&outcome).0), (2, vec!["n2"]));
+    assert_all_can_decrypt(&pool, "before they met");
     let id = begin(&mut pool);
     pool.run(seconds(1));
     pool.join("n2", "n1");
@@ -303,7 +303,7 @@ fn member_that_was_not_met_yet_is_awaited_and_then_named() {
 }
 
 #[test]
-fn staged_change_is_made_kept_or_taken_back_as_its_owner_decides() {
+fn staged_change_is_applied_kept_or_rolled_back_by_the_driver() {
     let mut pool = encrypted(13, 3);
     assert!(operate(&mut pool, "n1", KeyOperation::Install(key(2))).errors.is_empty());
     let primaries = |pool: &Pool| pool.up().map(|(_, gossip)| ring(gossip)[0].clone()).collect::<Vec<_>>();
@@ -313,9 +313,9 @@ fn staged_change_is_made_kept_or_taken_back_as_its_owner_decides() {
         let id = pool.with("n2", begin).unwrap();
         assert!(answer(&mut pool, "n2", id).errors.is_empty());
         assert_eq!(primaries(&pool), vec![key(1); 3], "it is not made before its owner has decided");
-        // Whoever else wants to change keys must wait.
+        // Other keyring changes are rejected while this change is staged.
         let refused = operate(&mut pool, "n1", KeyOperation::Remove(key(2)));
-        assert!(named(&refused).1.starts_with("the member is running another keyring change"), "{refused:?}");
+        assert!(member_errors(&refused).1.starts_with("the member is running another keyring change"), "{refused:?}");
         pool.clear_events();
         pool.with("n2", |gossip, now| gossip.decide_keys(now, id, KeyDecision::Proceed));
         assert!(answer(&mut pool, "n2", id).errors.is_empty());

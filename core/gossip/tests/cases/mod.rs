@@ -1,3 +1,5 @@
+//! Gossip integration tests, grouped by topic. They are compiled as part of `golden.rs`.
+
 mod bounds;
 mod encryption;
 mod names;

@@ -1,4 +1,4 @@
-//! Names that differ only in case.
+//! Tests of member names that differ only in case.
 
 use lictor_gossip::Status;
 
@@ -6,7 +6,7 @@ use crate::pool::{Pool, address};
 use crate::seconds;
 
 #[test]
-fn successor_is_shown_as_it_writes_its_name() {
+fn replacement_member_is_listed_with_its_own_capitalization() {
     let mut pool = Pool::joined(1, 2);
     pool.start("N0", address(9), false);
     pool.join("N0", "n1");
@@ -15,6 +15,6 @@ fn successor_is_shown_as_it_writes_its_name() {
     pool.run_until(seconds(60), |pool| pool.all_see("N0", Status::Failed));
     pool.start("n0", address(8), false);
     pool.join("n0", "n1");
-    // They agree if the names are the same, letter by letter.
+    // `Pool::agree` compares names case-sensitively.
     pool.run_until(seconds(60), Pool::agree);
 }

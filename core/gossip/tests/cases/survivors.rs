@@ -1,4 +1,4 @@
-//! Pools of which most members have failed.
+//! Tests of pools in which most members have failed.
 
 use lictor_base::time::Duration;
 use lictor_gossip::Event;
@@ -6,7 +6,7 @@ use lictor_gossip::Event;
 use crate::pool::Pool;
 
 #[test]
-fn news_reaches_the_only_other_survivor() {
+fn event_reaches_the_only_other_survivor() {
     let mut pool = Pool::joined(1, 40);
     (3..=40).for_each(|n| pool.kill(&format!("n{n}")));
     pool.run_until(Duration::from_secs(1_000), |pool| pool.up().all(|(_, gossip)| gossip.live() == 2));

@@ -1,5 +1,5 @@
-//! A small network in memory: machines that run gossip, links that lose and delay packets, and a clock that jumps from
-//! one event to the next. Everything follows from the seed.
+//! An in-memory network for gossip tests. Links drop and delay packets, and a virtual clock jumps from one event to the
+//! next. The seed determines the whole run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -15,17 +15,18 @@ use lictor_gossip::{
 };
 use uuid::Uuid;
 
-/// A machine, and what its owner has observed.
+/// A simulated machine that runs gossip, and the events that it has reported.
 pub(crate) struct Machine {
-    /// The gossip machine; `None` while it is down.
+    /// The gossip state machine, or `None` while the machine is down.
     pub(crate) gossip: Option<Gossip>,
     pub(crate) address: SocketAddr,
     pub(crate) events: Vec<(Instant, Event)>,
-    /// The clocks, as an owner would persist them.
+    /// The Lamport clocks that a real driver would persist.
     clocks: (LamportTime, LamportTime),
-    /// The time before which it neither receives nor acts.
+    /// The end of the machine's stall. Until then, the machine handles neither packets nor timeouts.
     stalled_until: Instant,
-    /// The time before which its packets wait, in both directions, while it acts.
+    /// The end of the machine's network delay. Until then, its incoming and outgoing packets are held back, but its
+    /// timers keep running.
     blocked_until: Instant,
     side: u32,
 }
@@ -40,22 +41,21 @@ pub(crate) struct Pool {
     pub(crate) now: Instant,
     pub(crate) loss_percent: u64,
     pub(crate) latency: (Duration, Duration),
-    /// Machines that datagrams do not reach.
+    /// The machines that receive no datagrams.
     pub(crate) deaf: BTreeSet<String>,
-    /// Pairs of machines that cannot reach each other, while both reach the others.
+    /// The pairs of machines that cannot reach each other. Their other links are unaffected.
     pub(crate) separate: BTreeSet<(String, String)>,
     pub(crate) traced: bool,
     pub(crate) options: Options,
-    /// The keys of machines that are started from now on, and whether they insist on encryption: of what comes, and of
-    /// what they send.
+    /// The encryption settings for newly started machines: the keys, `verify_incoming` and `verify_outgoing`.
     pub(crate) keys: (Vec<u8>, bool, bool),
     pub(crate) bytes_sent: usize,
     flights: BTreeMap<(Instant, u64), Flight>,
     by_address: BTreeMap<SocketAddr, String>,
     sent: u64,
     rng: Rng,
-    /// Apart, so that encryption changes nothing else.
-    rng_of_nonces: Rng,
+    /// A separate generator for nonces, so that enabling encryption does not affect other random choices.
+    nonce_rng: Rng,
     out: String,
 }
 
@@ -76,12 +76,13 @@ impl Pool {
             by_address: BTreeMap::new(),
             sent: 0,
             rng: Rng::seeded(seed),
-            rng_of_nonces: Rng::seeded(!seed),
+            nonce_rng: Rng::seeded(!seed),
             out: String::new(),
         }
     }
 
-    /// Creates a pool of machines `n1` … that have all joined `n1`, and know each other.
+    /// Creates a pool of `count` machines, named `n1`, `n2` and so on. All machines have joined `n1` and know each
+    /// other.
     pub(crate) fn joined(seed: u64, count: usize) -> Self {
         let mut pool = Self::new(seed);
         for n in 1..=count {
@@ -100,7 +101,7 @@ impl Pool {
         self.start_as(name, name, None, address, restored);
     }
 
-    /// Starts a machine, known by `machine` to tests and by `name` to others, perhaps with an ID.
+    /// Starts a machine with the member name `name` and an optional ID. Tests refer to the machine as `machine`.
     pub(crate) fn start_as(
         &mut self,
         machine: &str,
@@ -117,7 +118,7 @@ impl Pool {
         let (keys, verify_incoming, verify_outgoing) = &self.keys;
         if let Ok(keyring) = Keyring::new(keys.iter().map(|n| key(*n))) {
             let (verify_incoming, verify_outgoing) = (*verify_incoming, *verify_outgoing);
-            gossip.encrypt(Encryption { keyring, verify_incoming, verify_outgoing }, self.rng_of_nonces.bytes());
+            gossip.encrypt(Encryption { keyring, verify_incoming, verify_outgoing }, self.nonce_rng.bytes());
         }
         let earlier = self.machines.remove(name);
         let clocks = earlier.as_ref().map_or_else(Default::default, |machine| machine.clocks);
@@ -141,7 +142,7 @@ impl Pool {
         self.machines.insert(name.to_owned(), machine);
     }
 
-    /// Gives a machine an input, and handles its outputs.
+    /// Calls `act` on a machine's gossip state machine, then processes the resulting outputs.
     pub(crate) fn with<T>(&mut self, name: &str, act: impl FnOnce(&mut Gossip, Instant) -> T) -> T {
         let now = self.now;
         let machine = self.machines.get_mut(name).unwrap_or_else(|| panic!("no machine {name}"));
@@ -156,7 +157,7 @@ impl Pool {
         let from = machine.address;
         while let Some(events) = gossip.poll_event() {
             if let Event::KeyringChanged { revision } = events {
-                // The owner has stored it.
+                // Simulate a driver that persists the keyring immediately.
                 gossip.handle_keyring_stored(now, revision, None);
                 while let Some(transmit) = gossip.poll_transmit() {
                     sent.push(transmit);
@@ -214,7 +215,7 @@ impl Pool {
         let target = self.by_address.get(&to).cloned();
         let up = target.as_ref().filter(|name| self.machines[*name].gossip.is_some());
         let Some(name) = up.cloned() else {
-            // A connection is refused; a datagram is lost.
+            // The target is down, so a stream is refused and a datagram is lost.
             if let Some(sender) = sender.filter(|name| is_stream && self.machines[name].gossip.is_some()) {
                 self.with(&sender, |gossip, now| gossip.handle_unreachable(now, to, "connection refused"));
             }
@@ -242,7 +243,7 @@ impl Pool {
         });
     }
 
-    /// Delivers a packet from an unknown sender.
+    /// Delivers a message to the machine `to` from an unknown address.
     pub(crate) fn inject(&mut self, to: &str, message: &Message) {
         let mut packer = packet::Packer::new(self.options.pool_tag(), 1400);
         assert!(packer.push(&packet::encode(message)));
@@ -250,7 +251,7 @@ impl Pool {
         self.with(to, |gossip, now| gossip.handle_datagram(now, address(999), &bytes));
     }
 
-    /// Lets time pass.
+    /// Runs the simulation for the duration `time`.
     pub(crate) fn run(&mut self, time: Duration) {
         let end = self.now + time;
         loop {
@@ -278,10 +279,10 @@ impl Pool {
         self.now = end;
     }
 
-    /// Runs until `is_so`, for at most `limit`. Returns how long it took.
-    pub(crate) fn run_until(&mut self, limit: Duration, is_so: impl Fn(&Self) -> bool) -> Duration {
+    /// Runs until `condition` holds and returns the elapsed time. Panics if that takes longer than `limit`.
+    pub(crate) fn run_until(&mut self, limit: Duration, condition: impl Fn(&Self) -> bool) -> Duration {
         let begun = self.now;
-        while !is_so(self) {
+        while !condition(self) {
             assert!(self.now.since(begun) < limit, "not within {limit:?}:\n{}", self.views());
             self.run(Duration::from_millis(100));
         }
@@ -305,7 +306,7 @@ impl Pool {
         self.machines.get_mut(name).unwrap().stalled_until = self.now + time;
     }
 
-    /// Cuts these machines off from the others.
+    /// Partitions the machines in `names` from the others.
     pub(crate) fn partition(&mut self, names: &[String]) {
         for (name, machine) in &mut self.machines {
             machine.side = u32::from(names.contains(name));
@@ -322,7 +323,8 @@ impl Pool {
         self.machines.iter().filter_map(|(name, machine)| Some((name, machine.gossip.as_ref()?)))
     }
 
-    /// Returns whether all running machines see exactly the running ones as alive.
+    /// Returns whether all running machines agree on the membership. Each of them must see exactly the running machines
+    /// as alive.
     pub(crate) fn agree(&self) -> bool {
         let up: Vec<&str> = self.up().map(|(name, _)| name.as_str()).collect();
         self.up().all(|(_, gossip)| {
@@ -335,7 +337,7 @@ impl Pool {
         assert!(self.agree(), "they do not know each other:\n{}", self.views());
     }
 
-    /// Returns whether all other running machines see this one in this status.
+    /// Returns whether all other running machines see the member `name` with the given status.
     pub(crate) fn all_see(&self, name: &str, status: Status) -> bool {
         let mut others = self.up().filter(|(other, _)| *other != name);
         others.all(|(_, gossip)| gossip.member(name).is_some_and(|member| member.status() == status))
@@ -355,7 +357,7 @@ impl Pool {
         text
     }
 
-    /// Returns how many such events all machines together reported.
+    /// Returns the number of events that match `is`, summed over all machines.
     pub(crate) fn count(&self, is: impl Fn(&Event) -> bool) -> usize {
         self.machines.values().flat_map(|machine| &machine.events).filter(|(_, events)| is(events)).count()
     }

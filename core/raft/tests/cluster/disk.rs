@@ -1,11 +1,11 @@
-//! A node's disk, and the writes in progress on it.
+//! A test node's in-memory disk and its writes in progress.
 
 use std::collections::VecDeque;
 
 use lictor_base::id::{Index, WriteSeq};
 use lictor_raft::{Entry, HardState, Position, SnapshotMeta};
 
-/// A write that is not complete.
+/// A write in progress.
 pub(crate) struct Write {
     pub(crate) seq: WriteSeq,
     pub(crate) hard_state: HardState,
@@ -13,7 +13,7 @@ pub(crate) struct Write {
     pub(crate) entries: Vec<Entry>,
 }
 
-/// A snapshot: the description that raft needs, and the positions of all applied entries.
+/// A snapshot, which consists of raft's metadata and the positions of all applied entries.
 #[derive(Clone, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Snapshot {
     pub(crate) meta: SnapshotMeta,
@@ -24,7 +24,7 @@ pub(crate) struct Snapshot {
 pub(crate) struct Disk {
     pub(crate) hard_state: HardState,
     pub(crate) snapshot: Option<Snapshot>,
-    /// The position behind which the log begins.
+    /// The position just before the first stored entry.
     base: Position,
     log: Vec<Entry>,
     pub(crate) last_seq: WriteSeq,
@@ -46,7 +46,7 @@ impl Disk {
         self.last_seq = write.seq;
     }
 
-    /// Continues the log behind `base`, and keeps the entries that follow it.
+    /// Makes the log start after `base`. Later entries are kept only if the log contains `base`.
     fn rebase(&mut self, base: Position) {
         if base != self.base && !self.log.iter().any(|entry| entry.position() == base) {
             self.log.clear();
@@ -55,7 +55,7 @@ impl Disk {
         self.base = base;
     }
 
-    /// Returns the entries that a node starts from: those behind the snapshot, if there is one.
+    /// Returns the entries that a node loads at startup. Entries that the snapshot covers are omitted.
     pub(crate) fn recover(&mut self) -> Vec<Entry> {
         if let Some(base) = self.snapshot.as_ref().map(|snapshot| snapshot.meta.position) {
             self.rebase(base);
@@ -63,7 +63,7 @@ impl Disk {
         self.log.clone()
     }
 
-    /// Returns whether this entry would survive a crash now.
+    /// Returns whether the entry at `position` would survive a crash.
     pub(crate) fn holds(&self, position: Position) -> bool {
         let snapshot = self.snapshot.as_ref().map_or(Index(0), |snapshot| snapshot.meta.position.index);
         position.index <= snapshot || self.log.iter().any(|entry| entry.position() == position)

@@ -1,8 +1,8 @@
-//! A cluster of raft machines whose messages and disks make progress only when a script says so.
+//! A test cluster of raft servers. A script decides when each message is delivered and when each write completes.
 
 mod disk;
-mod owner;
 mod show;
+mod snapshots;
 mod walk;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -14,11 +14,11 @@ use lictor_base::time::{Duration, Instant};
 use lictor_raft::{Change, Configuration, InitialState, Message, Options, Payload, Position, Raft};
 
 use disk::{Disk, Write};
-use owner::Transfers;
+use snapshots::Transfers;
 
 #[derive(Default)]
 struct Node {
-    /// The machine; `None` while it is down.
+    /// The raft state machine, or `None` while the node is down.
     raft: Option<Raft>,
     disk: Disk,
     transfers: Transfers,
@@ -36,7 +36,7 @@ pub(crate) struct Cluster {
     slow_disk: bool,
     one_by_one: bool,
     out: String,
-    /// What the first node to apply an index applied there; all others must agree.
+    /// The first entry that any node applied at each index. All other nodes must apply the same entry.
     history: BTreeMap<Index, Position>,
     leaders: BTreeMap<Term, PeerId>,
 }
@@ -51,7 +51,7 @@ impl Cluster {
         let ids: Vec<PeerId> = cluster.nodes.keys().copied().collect();
         for id in ids {
             cluster.start(id, None);
-            // The scripts begin with a cluster that is bootstrapped.
+            // Scripts start with a bootstrapped cluster.
             cluster.close_batch(id);
             cluster.persist(id, usize::MAX);
         }
@@ -132,7 +132,7 @@ impl Cluster {
         self.close_batch(id);
     }
 
-    /// Closes a node's batch, and carries out its outputs.
+    /// Ends a node's batch and processes its outputs.
     pub(crate) fn close_batch(&mut self, id: PeerId) {
         let node = self.nodes.get_mut(&id).unwrap();
         let Some(raft) = &mut node.raft else { return };
@@ -196,7 +196,7 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn deliver(&mut self, chosen: &Chosen) {
+    pub(crate) fn deliver(&mut self, chosen: &MessageFilter) {
         for (id, sender, message) in self.pick(chosen) {
             self.print(&format!("{sender} → {id} {message}"));
             let now = self.now;
@@ -207,8 +207,8 @@ impl Cluster {
         }
     }
 
-    /// Takes the chosen messages out of the inboxes.
-    fn pick(&mut self, chosen: &Chosen) -> Vec<(PeerId, PeerId, Message)> {
+    /// Removes the messages that match `chosen` from the inboxes and returns them.
+    fn pick(&mut self, chosen: &MessageFilter) -> Vec<(PeerId, PeerId, Message)> {
         let mut picked = Vec::new();
         for (id, inbox) in &mut self.inboxes {
             let (now, later): (VecDeque<_>, VecDeque<_>) =
@@ -228,7 +228,7 @@ impl Cluster {
             }
             let ids: Vec<PeerId> = self.nodes.keys().copied().collect();
             ids.into_iter().for_each(|id| self.persist(id, usize::MAX));
-            self.deliver(&Chosen::default());
+            self.deliver(&MessageFilter::default());
         }
         panic!("the cluster does not come to rest:\n{}", self.out);
     }
@@ -236,16 +236,16 @@ impl Cluster {
     pub(crate) fn duplicate(&mut self, id: PeerId) {
         let inbox = self.inboxes.get_mut(&id).unwrap();
         *inbox = inbox.drain(..).flat_map(|message| [message.clone(), message]).collect();
-        self.deliver(&Chosen { to: vec![id], ..Chosen::default() });
+        self.deliver(&MessageFilter { to: vec![id], ..MessageFilter::default() });
     }
 
     pub(crate) fn reverse(&mut self, id: PeerId) {
         let inbox = self.inboxes.get_mut(&id).unwrap();
         *inbox = inbox.drain(..).rev().collect();
-        self.deliver(&Chosen { to: vec![id], ..Chosen::default() });
+        self.deliver(&MessageFilter { to: vec![id], ..MessageFilter::default() });
     }
 
-    pub(crate) fn lose(&mut self, chosen: &Chosen) {
+    pub(crate) fn lose(&mut self, chosen: &MessageFilter) {
         for (id, sender, message) in self.pick(chosen) {
             self.print(&format!("{sender} ⇥ {id} {message}"));
         }
@@ -273,7 +273,7 @@ impl Cluster {
         self.print(&format!("{id} restarts {status}"));
     }
 
-    /// Starts a server that is new and belongs to no cluster.
+    /// Starts a new server that belongs to no cluster.
     pub(crate) fn join(&mut self, id: PeerId) {
         self.inboxes.insert(id, VecDeque::new());
         self.nodes.insert(id, Node::default());
@@ -298,11 +298,11 @@ impl Cluster {
         self.close_batch(leader);
     }
 
-    /// Takes a snapshot, which is durable at once, and compacts the log.
+    /// Takes a snapshot, which is immediately durable, and compacts the log.
     pub(crate) fn snapshot(&mut self, id: PeerId, trailing: u64, kept_bytes: usize) {
         let node = self.nodes.get_mut(&id).unwrap();
         let Some(raft) = &mut node.raft else { return };
-        let snapshot = owner::take_snapshot(raft, &node.applied);
+        let snapshot = snapshots::take_snapshot(raft, &node.applied);
         let at = snapshot.meta.position;
         let members = snapshot.meta.configuration.clone();
         node.disk.snapshot = Some(snapshot);
@@ -325,20 +325,20 @@ impl Cluster {
     }
 }
 
-/// A choice of messages.
+/// A filter that selects messages.
 #[derive(Default)]
-pub(crate) struct Chosen {
-    /// The receivers; all if empty.
+pub(crate) struct MessageFilter {
+    /// The recipients to match. An empty list matches all recipients.
     pub(crate) to: Vec<PeerId>,
-    /// The sender; any if `None`.
+    /// The sender to match. `None` matches all senders.
     pub(crate) from: Option<PeerId>,
-    /// The kind; any if `None`.
+    /// The message kind to match. `None` matches all kinds.
     pub(crate) only: Option<String>,
-    /// A kind that is left out.
+    /// A message kind to exclude.
     pub(crate) except: Option<String>,
 }
 
-impl Chosen {
+impl MessageFilter {
     fn has(&self, to: PeerId, from: PeerId, message: &Message) -> bool {
         let text = message.to_string();
         let is = |kind: &str| text.split(' ').next() == Some(kind);

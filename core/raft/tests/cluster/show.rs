@@ -1,4 +1,4 @@
-//! The output that scripts print, and the invariants that hold after every command.
+//! Formats the output of the golden scripts, and checks the invariants after every command.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -87,7 +87,7 @@ impl Cluster {
         }
     }
 
-    /// Checks what must hold after every command, in addition to the assertions in `close_batch`.
+    /// Checks the invariants that must hold after every command. `close_batch` asserts further invariants.
     pub(crate) fn check(&self) {
         let up: Vec<(&PeerId, &Raft)> =
             self.nodes.iter().filter_map(|(id, node)| Some((id, node.raft.as_ref()?))).collect();

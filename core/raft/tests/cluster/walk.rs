@@ -1,22 +1,22 @@
-//! Random walks: everything that a script can do, in any order. The invariants are checked after every step.
+//! Random walks, which run the script commands in random order and check the invariants after every step.
 
 use lictor_base::id::PeerId;
 use lictor_base::rng::Rng;
 use lictor_raft::Change;
 
-use super::{Chosen, Cluster, address};
+use super::{Cluster, MessageFilter, address};
 
-/// The servers of a walk; the first three bootstrap the cluster.
+/// The number of servers in a walk. The first three bootstrap the cluster.
 const SERVERS: u64 = 5;
 
 impl Cluster {
-    /// Walks so many steps. Panics if an invariant breaks.
+    /// Runs `steps` random steps. Panics if an invariant is violated.
     pub(crate) fn walk(seed: u64, steps: u32) -> Self {
         let mut rng = Rng::seeded(seed);
         let mut cluster = Self::new(3, rng.one_in(2), rng.one_in(4));
         (4..=SERVERS).for_each(|n| cluster.join(PeerId::numbered(n)));
         for _ in 0..steps {
-            cluster.wander(&mut rng);
+            cluster.random_step(&mut rng);
             cluster.check();
             cluster.take_output();
         }
@@ -24,7 +24,7 @@ impl Cluster {
         cluster
     }
 
-    fn wander(&mut self, rng: &mut Rng) {
+    fn random_step(&mut self, rng: &mut Rng) {
         let mut below = |n: u64| rng.u64() % n;
         let id = PeerId::numbered(1 + below(SERVERS));
         let other = PeerId::numbered(1 + below(SERVERS));
@@ -32,8 +32,8 @@ impl Cluster {
         let leader = leader.map_or(id, |(leader, _)| *leader);
         match below(200) {
             0..=49 => self.deliver_one(id, usize::try_from(below(4)).unwrap(), below(8) == 0),
-            50..=99 => self.deliver(&Chosen { to: vec![id], ..Chosen::default() }),
-            100..=101 => self.lose(&Chosen { to: vec![id], ..Chosen::default() }),
+            50..=99 => self.deliver(&MessageFilter { to: vec![id], ..MessageFilter::default() }),
+            100..=101 => self.lose(&MessageFilter { to: vec![id], ..MessageFilter::default() }),
             102..=129 => self.persist(id, usize::try_from(1 + below(3)).unwrap()),
             130..=139 => {
                 self.elapse(below(100));
@@ -58,13 +58,13 @@ impl Cluster {
             186..=189 if self.nodes[&id].raft.is_none() => self.restart(id, &[]),
             190 => self.partition(&[id, other]),
             191..=193 => self.heal(),
-            // Without a quiet moment a walk would get nowhere.
+            // Without occasional fault-free periods, the cluster would make no progress.
             194 => self.settle(),
             _ => {}
         }
     }
 
-    /// Delivers one message, perhaps before others, and perhaps not for the last time.
+    /// Delivers the message at position `at` in a node's inbox. If `again` is set, a duplicate stays in the inbox.
     fn deliver_one(&mut self, id: PeerId, at: usize, again: bool) {
         let Some(inbox) = self.inboxes.get_mut(&id) else { return };
         let Some((sender, message)) = inbox.remove(at) else { return };
@@ -78,7 +78,7 @@ impl Cluster {
         }
     }
 
-    /// Ends all faults, and checks liveness: there is a leader, and what it proposes is committed on every member.
+    /// Heals all faults and checks liveness: a leader must emerge, and its proposal must be committed on every member.
     fn recover(&mut self) {
         self.heal();
         let down: Vec<PeerId> = self.nodes.iter().filter(|(_, node)| node.raft.is_none()).map(|(id, _)| *id).collect();

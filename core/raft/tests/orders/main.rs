@@ -1,14 +1,15 @@
-//! Every order of a small world: three servers that may crash, disks that take their time, a network that loses, delays, reorders
-//! and repeats, and deadlines that are noticed whenever the clocks allow.
+//! A model checker that explores all event orderings in a three-server cluster. Servers can crash, and disk writes can
+//! be slow. The network can drop, delay, reorder and duplicate messages. An expired timeout can fire at any later time.
 //!
-//! Raft is a pure machine. So the states of a cluster are the nodes of a graph, and whatever may happen next is an edge.
-//! The [search](search::search) visits the nearest states first, and checks the [invariants](world::Atlas::take) in each:
-//! the first violation that it finds is one with the fewest steps. Times are
-//! [relative](lictor_raft::Raft::encode_relative), so a state is visited once, whenever and however it comes about.
+//! Raft is a pure state machine, so the cluster's states form a graph whose edges are the possible events. The
+//! [search](search::search) checks the [invariants](world::Atlas::take) in each state. The search is breadth-first, so
+//! the first violation that it finds has the fewest steps. Times are [relative](lictor_raft::Raft::encode_relative), so
+//! each state is visited once, regardless of when or how it is reached.
 //!
-//! The bounds: a crash, five terms, commands up to index 5, no snapshots and no changes of members. What a batch sends to one server
-//! arrives together. The graph is still too large, so each search ends after a number of states, which
-//! `LICTOR_MOST_STATES` changes. A million take about 300 MB:
+//! The model is limited to one crash, five terms and commands up to index 5. It has no snapshots or membership changes.
+//! The messages from one batch to one server arrive together. The graph is still too large to search completely, so
+//! each search stops after a fixed number of states. Set `LICTOR_MOST_STATES` to override that number. A million states
+//! use about 300 MB:
 //!
 //! ```sh
 //! LICTOR_MOST_STATES=10000000 cargo test --release -p lictor-raft --test orders -- --nocapture
@@ -20,26 +21,26 @@ mod server;
 mod world;
 
 use script::Script;
-use search::{Searched, search};
+use search::{SearchResult, search};
 use server::Input;
 use world::Atlas;
 
-/// The number of states after which a search ends.
-const MOST_STATES: usize = 150_000;
+/// The default limit on the number of states in one search.
+const MAX_STATES: usize = 150_000;
 
-/// How often a server may crash.
+/// The maximum number of crashes along one path.
 const CRASHES: u8 = 1;
 
-/// The servers. They are alike, so it does not matter which one takes which part.
+/// The index of the first server. The servers are symmetric, so it does not matter which one plays which role.
 const N1: usize = 0;
 const N2: usize = 1;
 const N3: usize = 2;
 
-/// The way to a state from which a search begins.
+/// A script that leads to the initial state of a search.
 type Start = fn(Script<'_>) -> Script<'_>;
 
-/// Searches from a state. Returns what was found, with the steps from the bootstrap on.
-fn search_from(forgets_vote: bool, most: usize, start: Start) -> Searched {
+/// Runs a search from the state that `start` produces. A reported violation includes all steps since the bootstrap.
+fn search_from(forgets_vote: bool, most: usize, start: Start) -> SearchResult {
     let mut atlas = Atlas::new();
     let bootstrapped = atlas.bootstrapped(forgets_vote, CRASHES);
     let Script { world, lines, .. } = start(Script::new(&mut atlas, bootstrapped));
@@ -57,9 +58,9 @@ fn under_a_leader(script: Script<'_>) -> Script<'_> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "whoever runs the test chooses how long it may take")]
-fn most_states() -> usize {
+fn max_states() -> usize {
     let chosen = std::env::var("LICTOR_MOST_STATES");
-    chosen.map_or(MOST_STATES, |number| number.parse().expect("LICTOR_MOST_STATES is a number"))
+    chosen.map_or(MAX_STATES, |number| number.parse().expect("LICTOR_MOST_STATES is a number"))
 }
 
 #[test]
@@ -87,7 +88,7 @@ fn every_order_of_steps_keeps_the_invariants() {
         }),
     ];
     for (name, start) in starts {
-        let Searched { states, depth, violation } = search_from(false, most_states(), start);
+        let SearchResult { states, depth, violation } = search_from(false, max_states(), start);
         println!("{name}: {states} states, among them all within {depth} steps");
         if let Some(steps) = violation {
             panic!("an invariant breaks:\n{}", steps.join("\n"));
@@ -95,10 +96,10 @@ fn every_order_of_steps_keeps_the_invariants() {
     }
 }
 
-/// A search that never finds anything is not known to work.
+/// Injects a bug, and verifies that the search finds it.
 #[test]
-fn disk_that_forgets_a_vote_is_found_by_the_shortest_way() {
-    let Searched { states, violation, .. } = search_from(true, usize::MAX, before_the_first_election);
+fn lost_vote_is_found_with_the_shortest_trace() {
+    let SearchResult { states, violation, .. } = search_from(true, usize::MAX, before_the_first_election);
     let steps = violation.expect("a violation");
     println!("found after {states} states:\n{}", steps.join("\n"));
     assert_eq!(steps.last().unwrap(), "n1 votes for n2 in term 2, and its vote for n1 was durable");

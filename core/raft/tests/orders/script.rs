@@ -1,15 +1,15 @@
-//! The way to a state from which a search begins.
+//! Scripts that drive the cluster to the initial state of a search.
 
 use super::server::Input;
 use super::world::{Atlas, Step, World};
 
-/// A cluster that does what it is told.
+/// A cluster that is driven by explicit steps.
 pub(crate) struct Script<'a> {
     atlas: &'a mut Atlas,
     pub(crate) world: World,
-    /// The steps that were taken, described.
+    /// The descriptions of the steps taken so far.
     pub(crate) lines: Vec<String>,
-    /// The packets that have arrived since a deadline was last noticed. They need not arrive twice.
+    /// The packets delivered since the last timeout. The script does not deliver them again.
     arrived: Vec<Input>,
 }
 
@@ -18,7 +18,8 @@ impl<'a> Script<'a> {
         Self { atlas, world, lines: Vec::new(), arrived: Vec::new() }
     }
 
-    /// Takes the first of the possible steps that is chosen and changes anything. Returns whether there was one.
+    /// Takes the first possible step that matches `chosen`. Steps that do not change the state are skipped. Returns
+    /// whether a step was taken.
     fn take_first(&mut self, chosen: impl Fn(&Atlas, Step) -> bool) -> bool {
         for step in self.atlas.steps(&self.world) {
             if self.arrived.contains(&step.input) || !chosen(self.atlas, step) {
@@ -40,7 +41,7 @@ impl<'a> Script<'a> {
         false
     }
 
-    /// Does something to a server.
+    /// Applies an input to a server.
     pub(crate) fn input(mut self, server: usize, input: Input) -> Self {
         assert!(
             self.take_first(|_, step| step.server == Some(server) && step.input == input),
@@ -49,7 +50,7 @@ impl<'a> Script<'a> {
         self
     }
 
-    /// Lets time pass until a server's deadline has come, and has the server notice.
+    /// Advances time to a server's deadline and fires its timeout.
     pub(crate) fn time_out(mut self, server: usize) -> Self {
         while !self.atlas.facts(&self.world, server).is_due {
             assert!(self.take_first(|_, step| step.server.is_none()), "nothing is due");
@@ -58,7 +59,7 @@ impl<'a> Script<'a> {
         self.input(server, Input::Timeout)
     }
 
-    /// Has the disks and the network of these servers do their work until nothing is left, or until `done`.
+    /// Completes writes and delivers packets among `servers`, until nothing is pending or `done` returns `true`.
     fn run(&mut self, servers: &[usize], done: impl Fn(&Self) -> bool) {
         let among = |atlas: &Atlas, step: Step| match step.input {
             Input::Persisted => step.server.is_some_and(|server| servers.contains(&server)),
@@ -68,13 +69,14 @@ impl<'a> Script<'a> {
         while !done(self) && self.take_first(among) {}
     }
 
-    /// Has the disks and the network of these servers do their work until nothing is left.
+    /// Completes writes and delivers packets among `servers` until nothing is pending.
     pub(crate) fn settle(mut self, servers: &[usize]) -> Self {
         self.run(servers, |_| false);
         self
     }
 
-    /// Has a server elected by another one, up to the moment in which it begins to lead. What was in flight before is lost.
+    /// Drops all packets in flight, then elects `server` with the vote of `voter`. Stops as soon as `server` becomes
+    /// the leader.
     pub(crate) fn elect(mut self, server: usize, voter: usize) -> Self {
         self = self.lose_packets();
         let before = self.atlas.facts(&self.world, server).term;
@@ -92,7 +94,7 @@ impl<'a> Script<'a> {
         panic!("{}\nand nobody is elected", self.lines.join("\n"));
     }
 
-    /// Has a server ask for votes, with the consent of another one.
+    /// Makes `server` a candidate by giving it the pre-vote of `voter`. Then lets `server` send its vote requests.
     pub(crate) fn campaign(mut self, server: usize, voter: usize) -> Self {
         let before = self.atlas.facts(&self.world, server).term;
         self = self.time_out(server);
@@ -100,7 +102,7 @@ impl<'a> Script<'a> {
         self.input(server, Input::Persisted)
     }
 
-    /// Loses all packets that were sent.
+    /// Drops all packets in flight.
     pub(crate) fn lose_packets(mut self) -> Self {
         self.atlas.lose_packets(&mut self.world);
         self

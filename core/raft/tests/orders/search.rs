@@ -1,30 +1,31 @@
-//! The search through all orders of steps, the shortest first.
+//! The breadth-first search over all orderings of steps.
 #![expect(clippy::disallowed_types, reason = "the order of this set is never asked for")]
 
 use std::collections::HashSet;
 
 use super::world::{Atlas, Step, World};
 
-/// A state with the way to it.
+/// A visited state and how it was reached.
 struct Seen {
     world: World,
-    /// The number of the state before it, and the step from there.
+    /// The index of the predecessor state, and the step that was taken from there.
     before: Option<(u32, Step)>,
     depth: u32,
 }
 
 /// The result of a search.
-pub(crate) struct Searched {
+pub(crate) struct SearchResult {
     /// The number of states that were seen.
     pub(crate) states: usize,
-    /// The number of steps within which no state was left out.
+    /// The depth of the exhaustive search. All states up to this depth were visited.
     pub(crate) depth: u32,
-    /// The shortest order of steps that breaks an invariant, and what it breaks.
+    /// The shortest sequence of steps that violates an invariant, followed by a description of the violation.
     pub(crate) violation: Option<Vec<String>>,
 }
 
-/// Visits the states that can follow `start`, the nearest first, until an invariant breaks or `most` states were seen.
-pub(crate) fn search(atlas: &mut Atlas, start: World, most: usize) -> Searched {
+/// Visits the states reachable from `start` in breadth-first order, until an invariant is violated or `most` states
+/// have been seen.
+pub(crate) fn search(atlas: &mut Atlas, start: World, most: usize) -> SearchResult {
     let mut seen = vec![Seen { world: start, before: None, depth: 0 }];
     let mut known = HashSet::from([start]);
     let mut at = 0;
@@ -46,12 +47,12 @@ pub(crate) fn search(atlas: &mut Atlas, start: World, most: usize) -> Searched {
                         before = seen[state as usize].before;
                     }
                     lines.reverse();
-                    return Searched { states: seen.len(), depth, violation: Some(lines) };
+                    return SearchResult { states: seen.len(), depth, violation: Some(lines) };
                 }
             }
         }
         at += 1;
     }
-    // The successors of the last state that was visited are seen, and those of others as far from the start may not be.
-    Searched { states: seen.len(), depth: seen.get(at).map_or(u32::MAX, |next| next.depth), violation: None }
+    // The search is exhaustive up to the depth of the first unexpanded state. Deeper levels may be incomplete.
+    SearchResult { states: seen.len(), depth: seen.get(at).map_or(u32::MAX, |next| next.depth), violation: None }
 }

@@ -1,4 +1,4 @@
-//! One server with its disk and its clock.
+//! The model of one server, including its disk and its clock.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -12,52 +12,54 @@ use lictor_raft::{Configuration, Entry, HardState, InitialState, Message, Messag
 /// The number of servers.
 pub(crate) const SERVERS: usize = 3;
 
-/// The last term that a server begins.
+/// The highest term that a server may start.
 pub(crate) const LAST_TERM: Term = Term(5);
 
-/// The length of a moment, in which time passes.
+/// The length of a *moment* in milliseconds. Time in the model advances in whole moments.
 pub(crate) const MOMENT_MS: u64 = 20;
 
-/// What a leader's clock counts in a moment. Clocks may drift five percent each way. The worst case is that a leader's is
-/// slow, so that its lease lasts long, and that all others are fast, so that they soon vote for somebody else.
+/// How far a leader's clock advances in one moment. Clocks may drift by five percent in either direction, and the model
+/// uses the worst case. The leader's clock is slow, which extends its lease. All other clocks are fast, which lets the
+/// followers vote early.
 const SLOW_MOMENT_MS: u64 = 19;
 
-/// What the clock of any other server counts in a moment.
+/// How far a non-leader's clock advances in one moment.
 const FAST_MOMENT_MS: u64 = 21;
 
-/// Returns the timing of all servers. A deadline may be noticed at any later time, so election timeouts need no random
-/// part.
+/// Returns the options for all servers. Election timeouts need no jitter, because the model can fire an expired timeout
+/// at any later time.
 fn options() -> Options {
     Options {
-        // Votes are free after 20 moments, and a lease ends just before.
+        // Votes are unblocked after 20 moments, and a lease ends just before that.
         election_timeout: Duration::from_millis(20 * FAST_MOMENT_MS),
         election_spread: Duration::ZERO,
         heartbeat_interval: Duration::from_millis(10 * SLOW_MOMENT_MS),
-        // Each entry travels alone, so that followers may have any part of a log.
+        // Send one entry per message, so that a follower can end up with any prefix of the log.
         append_bytes: 0,
         ..Options::default()
     }
 }
 
-/// Something that happens to a server.
+/// An event at a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Input {
-    /// So many moments pass.
+    /// The given number of moments elapses.
     Moments(u32),
-    /// The server notices that its deadline has passed.
+    /// The server's expired timeout fires.
     Timeout,
     /// The packet with this number arrives.
     Packet(u32),
     /// The oldest write in progress becomes durable.
     Persisted,
-    /// The server crashes, loses the writes in progress, and restarts. If a write becomes durable without being
-    /// confirmed, that is as if it had been confirmed and what was then sent was lost.
+    /// The server crashes, loses its writes in progress, and restarts. There is no separate input for a write that
+    /// becomes durable just before a crash. That case is equivalent to a completed write whose resulting messages are
+    /// lost.
     Crash,
     /// A client proposes a command.
     Propose,
 }
 
-/// The messages that one batch of a server brought for another one. They travel together.
+/// The messages that a server sends to one peer in one batch. They are delivered together.
 #[derive(Clone, Debug)]
 pub(crate) struct Packet {
     pub(crate) from: usize,
@@ -77,11 +79,11 @@ struct Disk {
     hard_state: HardState,
     entries: Vec<Entry>,
     in_progress: VecDeque<Write>,
-    /// Whether a crash takes the vote.
+    /// Whether a crash erases the vote. This is an injected bug.
     forgets_vote: bool,
 }
 
-/// A server, whose clock nobody else knows.
+/// A server with its own independent clock.
 #[derive(Clone)]
 pub(crate) struct Server {
     number: usize,
@@ -89,7 +91,7 @@ pub(crate) struct Server {
     raft: Raft,
     disk: Disk,
     seq: WriteSeq,
-    /// The last vote that was confirmed as durable. Unlike the disk, it forgets nothing.
+    /// The last vote that was reported as durable. A crash never erases this field, even if it erases the vote on disk.
     confirmed_vote: Option<(Term, PeerId)>,
 }
 
@@ -120,7 +122,7 @@ impl Disk {
 }
 
 impl Server {
-    /// Creates a server that has bootstrapped the cluster, durably.
+    /// Creates a server whose bootstrap entry is already durable.
     pub(crate) fn new(number: usize, forgets_vote: bool) -> Self {
         let disk = Disk { forgets_vote, ..Disk::default() };
         let raft = disk.start(number, Instant::ZERO);
@@ -131,12 +133,12 @@ impl Server {
         server
     }
 
-    /// Handles an input. Returns what the server sends, or says which promise it breaks.
+    /// Handles an input. Returns the packets that the server sends, or a description of the violated invariant.
     pub(crate) fn handle(&mut self, input: Input, packet: Option<&Packet>) -> Result<Vec<Packet>, String> {
         match input {
             Input::Moments(moments) => {
                 self.clock = self.clock + self.clock_per_moment() * moments;
-                // Tells the time, and nothing else: all this is known to be durable.
+                // This call only updates raft's clock, because the write is already known to be durable.
                 self.raft.handle_persisted(self.clock, self.raft.persisted_seq());
                 return Ok(Vec::new());
             }
@@ -197,7 +199,8 @@ impl Server {
         Duration::from_millis(if self.raft.is_leader() { SLOW_MOMENT_MS } else { FAST_MOMENT_MS })
     }
 
-    /// Encodes all that decides what the server does next, wherever its clock stands.
+    /// Encodes all state that determines the server's future behavior. The encoding does not depend on the absolute
+    /// time on the server's clock.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let Disk { hard_state, entries, in_progress, forgets_vote } = &self.disk;
         let writes: Vec<_> = in_progress.iter().map(|write| (write.hard_state, write.first, &write.entries)).collect();
@@ -205,8 +208,8 @@ impl Server {
         codec::encode(&(self.number, self.raft.encode_relative(), disk, self.confirmed_vote))
     }
 
-    /// Summarises the server for the choice of steps, and for the invariants that concern more than one.
-    pub(crate) fn facts(&self) -> Facts {
+    /// Summarizes the server's state, for choosing steps and for checking cluster-wide invariants.
+    pub(crate) fn facts(&self) -> ServerSummary {
         let status = self.raft.status();
         let deadline = self.raft.poll_timeout().filter(|_| status.role == "leader" || status.term < LAST_TERM);
         let lease = self.raft.lease_until();
@@ -214,7 +217,7 @@ impl Server {
         let moments = |at: Instant| at.since(self.clock).as_nanos().div_ceil(self.clock_per_moment().as_nanos());
         let log = self.raft.log();
         let positions = |entries: &mut dyn Iterator<Item = &Entry>| entries.map(Entry::position).collect();
-        Facts {
+        ServerSummary {
             term: status.term,
             is_leader: self.raft.is_leader(),
             has_lease: lease > self.clock,
@@ -227,7 +230,7 @@ impl Server {
         }
     }
 
-    /// Checks that no vote is given after another one of the same term was durable.
+    /// Checks that the server does not change a durable vote within a term.
     fn check_vote(&self) -> Result<(), String> {
         let (me, status) = (id(self.number), self.raft.status());
         match (self.confirmed_vote, status.vote) {
@@ -238,7 +241,7 @@ impl Server {
         }
     }
 
-    /// Checks that a message leaves only when what it promises is durable.
+    /// Checks that a message is sent only after the state that it confirms is durable.
     fn check_durable(&self, message: &Message) -> Result<(), String> {
         let HardState { term, vote, .. } = self.disk.hard_state;
         let is_durable = match message.kind {
@@ -252,25 +255,25 @@ impl Server {
     }
 }
 
-/// A summary of a server.
-pub(crate) struct Facts {
+/// A summary of a server's state.
+pub(crate) struct ServerSummary {
     pub(crate) term: Term,
     pub(crate) is_leader: bool,
-    /// Whether its lease lasts by its own clock.
+    /// Whether the server holds a lease according to its own clock.
     pub(crate) has_lease: bool,
-    /// Whether its deadline has passed.
+    /// Whether the server's timeout has expired.
     pub(crate) is_due: bool,
-    /// The moments until its deadline passes or its lease ends, whichever is first.
+    /// The number of moments until the timeout or the lease expires, whichever comes first.
     pub(crate) next_in: Option<u32>,
     /// The number of writes in progress.
     pub(crate) writes: usize,
     pub(crate) log: Vec<Position>,
     pub(crate) committed: Vec<Position>,
-    /// The log on its disk, as far as memory agrees.
+    /// The prefix of the log on disk that matches the log in memory.
     pub(crate) durable: Vec<Position>,
 }
 
-impl Facts {
+impl ServerSummary {
     pub(crate) fn last_durable(&self) -> Position {
         self.durable.last().copied().unwrap_or_default()
     }

@@ -1,5 +1,5 @@
-//! Three servers and their network. Servers, packets and logs that were seen are numbered, so that a world is a few
-//! numbers, and what an input does to a server is computed once.
+//! The model of the whole cluster: three servers and their network. Server states, packets and logs are interned, so a
+//! cluster state is only a few integers, and each server transition is computed only once.
 #![expect(clippy::disallowed_types, reason = "the order of these maps is never asked for")]
 
 use std::collections::HashMap;
@@ -11,44 +11,44 @@ use std::rc::Rc;
 use lictor_base::codec;
 use lictor_raft::Position;
 
-use super::server::{Facts, Input, LAST_TERM, MOMENT_MS, Packet, SERVERS, Server, id};
+use super::server::{Input, LAST_TERM, MOMENT_MS, Packet, SERVERS, Server, ServerSummary, id};
 
-/// The number of entries from which on no command is proposed.
-const MOST_ENTRIES: usize = 5;
+/// The maximum log length. Clients stop proposing commands once the log has this many entries.
+const MAX_ENTRIES: usize = 5;
 
-/// The number of terms, of which the first two have no leader.
+/// The number of terms, including terms 0 and 1, which have no leader.
 const TERMS: usize = LAST_TERM.0 as usize + 1;
 
-/// A state of the world. Two that are equal have the same future.
+/// A state of the whole cluster. Equal states have the same possible futures.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct World {
     servers: [u32; SERVERS],
-    /// All packets that were ever sent. Each may arrive at any time and any number of times, or never: that is
-    /// loss, delay, reordering and duplication in one.
+    /// The interned ID of a set that holds every packet sent so far. Each packet may arrive at any time, repeatedly or
+    /// never. This models loss, delay, reordering and duplication.
     network: u32,
-    /// The longest log that was ever committed.
+    /// The ID of the longest log that has been committed.
     committed: u32,
-    /// The server that led each term.
+    /// The leader of each term.
     leaders: [Option<u8>; TERMS],
-    /// How many more times a server may crash.
+    /// The number of crashes that may still occur.
     crashes: u8,
 }
 
-/// A step from one state of the world to another.
+/// A transition from one cluster state to another.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Step {
-    /// The server to which it happens; `None` for all.
+    /// The server that receives the input, or `None` for all servers.
     pub(crate) server: Option<usize>,
     pub(crate) input: Input,
 }
 
-/// Values that were seen, with their numbers.
-struct Numbered<K, V> {
+/// Assigns a number to each distinct value.
+struct Interner<K, V> {
     numbers: HashMap<K, u32>,
     values: Vec<V>,
 }
 
-impl<K: Hash + Eq, V> Numbered<K, V> {
+impl<K: Hash + Eq, V> Interner<K, V> {
     fn new() -> Self {
         Self { numbers: HashMap::new(), values: Vec::new() }
     }
@@ -65,30 +65,31 @@ impl<K: Hash + Eq, V> Numbered<K, V> {
     }
 }
 
-/// What an input does to a server: its next state, and the packets that it sends; or the invariant that breaks.
+/// The result of applying an input to a server. `Ok` holds the server's next state and the packets that it sends. `Err`
+/// describes the violated invariant.
 type Outcome = Result<(u32, Rc<[u32]>), String>;
 
-/// All that was seen of the worlds' parts.
+/// The interned components of all cluster states, and a cache of server transitions.
 pub(crate) struct Atlas {
-    servers: Numbered<Vec<u8>, (Server, Facts)>,
-    packets: Numbered<Vec<u8>, Packet>,
-    networks: Numbered<Vec<u32>, Vec<u32>>,
-    logs: Numbered<Vec<(u64, u64)>, Vec<Position>>,
+    servers: Interner<Vec<u8>, (Server, ServerSummary)>,
+    packets: Interner<Vec<u8>, Packet>,
+    networks: Interner<Vec<u32>, Vec<u32>>,
+    logs: Interner<Vec<(u64, u64)>, Vec<Position>>,
     outcomes: HashMap<(u32, Input), Outcome>,
 }
 
 impl Atlas {
     pub(crate) fn new() -> Self {
         Self {
-            servers: Numbered::new(),
-            packets: Numbered::new(),
-            networks: Numbered::new(),
-            logs: Numbered::new(),
+            servers: Interner::new(),
+            packets: Interner::new(),
+            networks: Interner::new(),
+            logs: Interner::new(),
             outcomes: HashMap::new(),
         }
     }
 
-    /// Returns a cluster that was just bootstrapped. The disk of the first server may forget its vote in a crash.
+    /// Returns a freshly bootstrapped cluster. If `forgets_vote` is set, the first server loses its vote in a crash.
     pub(crate) fn bootstrapped(&mut self, forgets_vote: bool, crashes: u8) -> World {
         let servers = std::array::from_fn(|number| self.add_server(Server::new(number, forgets_vote && number == 0)));
         let (network, committed) = (self.networks.number(Vec::new(), Vec::new), self.add_log(&[]));
@@ -114,7 +115,7 @@ impl Atlas {
         self.networks.number(packets.clone(), || packets)
     }
 
-    /// Loses all packets that were sent.
+    /// Drops all packets in flight.
     pub(crate) fn lose_packets(&mut self, world: &mut World) {
         world.network = self.networks.number(Vec::new(), Vec::new);
     }
@@ -123,8 +124,8 @@ impl Atlas {
         self.logs.number(log.iter().map(|at| (at.index.0, at.term.0)).collect(), || log.to_vec())
     }
 
-    /// Returns a summary of a server.
-    pub(crate) fn facts(&self, world: &World, number: usize) -> &Facts {
+    /// Returns a summary of a server's state.
+    pub(crate) fn facts(&self, world: &World, number: usize) -> &ServerSummary {
         &self.servers.get(world.servers[number]).1
     }
 
@@ -134,7 +135,7 @@ impl Atlas {
         [packet.from, packet.to]
     }
 
-    /// Returns all that may happen next.
+    /// Returns all steps that are possible in `world`.
     pub(crate) fn steps(&self, world: &World) -> Vec<Step> {
         let mut steps = Vec::new();
         let mut add = |server, input| steps.push(Step { server, input });
@@ -146,7 +147,7 @@ impl Atlas {
             if facts.writes > 0 {
                 add(Some(number), Input::Persisted);
             }
-            if facts.is_leader && facts.log.len() < MOST_ENTRIES {
+            if facts.is_leader && facts.log.len() < MAX_ENTRIES {
                 add(Some(number), Input::Propose);
             }
             if world.crashes > 0 {
@@ -163,14 +164,15 @@ impl Atlas {
         steps
     }
 
-    /// Takes a step. Returns the state to which it leads, or says which invariant breaks:
+    /// Takes a step and returns the resulting state. Returns an error if the step violates one of these invariants:
     ///
-    /// - a term has at most one leader;
-    /// - whoever gave a vote, durably, gives no other one in that term;
-    /// - a vote or an acknowledgement leaves once it is durable;
-    /// - what is committed stays the same, is on a majority of the disks, and nobody leads or can be elected without it;
-    /// - while a leader has a lease by its own clock, nobody leads a later term;
-    /// - no server panics.
+    /// - A term has at most one leader.
+    /// - A server with a durable vote casts no other vote in that term.
+    /// - A vote or acknowledgement is sent only after it is durable.
+    /// - Committed entries never change and are on a majority of the disks. A server that lacks them neither leads nor
+    ///   can be elected.
+    /// - While a leader holds a lease according to its own clock, no server leads a later term.
+    /// - No server panics.
     pub(crate) fn take(&mut self, world: &World, step: Step) -> Result<World, String> {
         let mut next = *world;
         if let Some(number) = step.server {
@@ -179,7 +181,7 @@ impl Atlas {
             next.crashes -= u8::from(step.input == Input::Crash);
             next.network = self.add_packets(world.network, &sent);
             if next == *world {
-                // Most packets that arrive again change nothing.
+                // Most duplicate packets have no effect, so skip the checks.
                 return Ok(next);
             }
         } else {
@@ -212,7 +214,7 @@ impl Atlas {
         outcome
     }
 
-    /// Checks the invariants that concern more than one server, and records who leads and what is committed.
+    /// Checks the cluster-wide invariants, and records the leaders and the committed log in `world`.
     fn check(&mut self, world: &mut World) -> Result<(), String> {
         let mut longest = None;
         for number in 0..SERVERS {
@@ -236,7 +238,7 @@ impl Atlas {
             world.committed = self.add_log(&longest);
         }
         let committed = self.logs.get(world.committed);
-        let facts: [&Facts; SERVERS] = std::array::from_fn(|number| self.facts(world, number));
+        let facts: [&ServerSummary; SERVERS] = std::array::from_fn(|number| self.facts(world, number));
         let last = committed.last().copied().unwrap_or_default();
         let holders = facts.iter().filter(|facts| facts.durable.starts_with(committed)).count();
         if holders <= SERVERS / 2 {
@@ -248,8 +250,9 @@ impl Atlas {
                 return Err(format!("{last} is committed, and {} can be elected without it", id(number)));
             }
         }
-        // A leader commits what ends with an entry of its own term, and all later ones have that.
-        let later = |facts: &Facts| facts.is_leader && facts.term > last.term;
+        // The committed log ends with an entry from the committing leader's term. Every leader of a later term must
+        // have that log.
+        let later = |facts: &ServerSummary| facts.is_leader && facts.term > last.term;
         if let Some(number) = facts.iter().position(|facts| later(facts) && !facts.log.starts_with(committed)) {
             return Err(format!("{last} is committed, and {} leads without it", id(number)));
         }
@@ -261,7 +264,7 @@ impl Atlas {
         Ok(())
     }
 
-    /// Describes a step in a line.
+    /// Returns a one-line description of a step.
     pub(crate) fn describe(&self, step: Step) -> String {
         let server = step.server.map_or_else(|| "time".to_owned(), |number| id(number).to_string());
         match step.input {

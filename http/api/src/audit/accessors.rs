@@ -1,8 +1,9 @@
-//! Finds the accessor of a token.
+//! Looks up and caches the accessors (public IDs) of ACL tokens. Audit records contain accessors instead of token
+//! secrets.
 //!
-//! The lookup precedes the request, because the request may delete its own token. It is a linearizable read, so a token that was
-//! just created is found at any agent. While no server answers, the last known accessor is used. If there is
-//! none, any server may answer.
+//! The lookup runs before the request, because the request may delete its own token. The lookup is a linearizable read,
+//! so any agent finds a newly created token. If the read fails, the last known accessor is used. If no accessor is
+//! known, the lookup falls back to a stale read from any server.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,22 +13,24 @@ use lictor_core::time::Instant;
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
-/// The time after which a driver gives up on a call.
+/// The timeout of a lookup call.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The same for the last resort. A secondary datacenter answers from its replica only after it has waited for the primary one.
-const LAST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of the final, stale read. It is longer because a secondary datacenter first waits for the primary
+/// datacenter, and only then answers from its replica.
+const STALE_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The time for which an answer is reused. It is short, because a secret can be given to a new token.
-const FRESH: Duration = Duration::from_secs(1);
+/// How long a successful lookup is cached. The time is short because a secret can be reassigned to a new token.
+const CACHE_TTL: Duration = Duration::from_secs(1);
 
-/// The pause after a failed lookup, so that requests that need no server stay fast during an outage.
+/// The backoff after a failed lookup. Without the backoff, lookups during an outage would slow down even the requests
+/// that need no server.
 const BACKOFF: Duration = Duration::from_secs(10);
 
 /// The maximum number of cached tokens.
 const CAPACITY: usize = 16_384;
 
-/// The hash of a datacenter's name and a secret.
+/// A cache key: the hash of a datacenter name and a token secret.
 pub(super) type Key = [u8; 32];
 
 pub(super) fn key(datacenter: Option<&str>, secret: &str) -> Key {
@@ -56,10 +59,10 @@ impl Found {
     }
 }
 
-/// The cache of one agent's lookups. It holds no secrets.
+/// An agent's cache of accessor lookups. The cache contains no secrets.
 #[derive(Debug, Default)]
 pub struct Accessors {
-    /// The results, each with the time until which it is reused.
+    /// The lookup results and their expiry times.
     results: BTreeMap<Key, (Found, Instant)>,
 }
 
@@ -75,18 +78,19 @@ impl Accessors {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// The cache is consulted next.
+    /// The next step is to check the cache.
     Cache,
-    /// The datacenter that the request names is asked next. It may store a local token with this secret.
+    /// The next step is to query the datacenter that the request names. That datacenter may store a local token with
+    /// this secret.
     Remote,
-    /// The agent's own datacenter is asked next.
+    /// The next step is to query the agent's own datacenter.
     Own,
-    /// Any server is asked next, because the leader has not answered.
+    /// The next step is a stale read from any server, because the leader has not answered.
     AnyServer,
     Done,
 }
 
-/// The search for one token's accessor.
+/// The lookup of one token's accessor.
 pub(super) struct Lookup {
     secret: String,
     datacenter: Option<String>,
@@ -108,19 +112,20 @@ impl Lookup {
         self.stage == Stage::Done
     }
 
-    /// Searches again, past the cache, unless an accessor is known.
+    /// Restarts the lookup, bypassing the cache, unless an accessor is already known.
     pub(super) fn retry(&mut self) {
         if self.found.accessor().is_none() {
-            self.stage = self.first_question();
+            self.stage = self.first_query_stage();
         }
     }
 
-    /// Returns the timeout of the next call. A request that needs no server is not held up for long.
+    /// Returns the timeout of the next call. `is_local` is true if the audited request needs no server. Such a request
+    /// always gets the short timeout, so that it is not delayed for long.
     pub(super) fn timeout(&self, is_local: bool) -> Duration {
-        if self.stage == Stage::AnyServer && !is_local { LAST_TIMEOUT } else { TIMEOUT }
+        if self.stage == Stage::AnyServer && !is_local { STALE_READ_TIMEOUT } else { TIMEOUT }
     }
 
-    fn first_question(&self) -> Stage {
+    fn first_query_stage(&self) -> Stage {
         if self.datacenter.is_some() { Stage::Remote } else { Stage::Own }
     }
 
@@ -128,12 +133,14 @@ impl Lookup {
         key(self.datacenter.as_deref(), &self.secret)
     }
 
-    /// Returns the next call to make, or `None` once the search has ended.
+    /// Returns the next call to make, or `None` if the lookup has finished.
     pub(super) fn poll(&mut self, cache: &Accessors, now: Instant) -> Option<Call> {
         if self.stage == Stage::Cache {
             (self.found, self.stage) = match cache.results.get(&self.key()) {
                 Some((found, until)) if now < *until => (*found, Stage::Done),
-                cached => (Found::Unconfirmed(cached.and_then(|(found, _)| found.accessor())), self.first_question()),
+                cached => {
+                    (Found::Unconfirmed(cached.and_then(|(found, _)| found.accessor())), self.first_query_stage())
+                }
             };
         }
         let consistency = if self.stage == Stage::AnyServer { Consistency::Stale } else { Consistency::Default };
@@ -144,7 +151,7 @@ impl Lookup {
         })
     }
 
-    /// Handles the reply to the call of [`poll`](Self::poll). `None` stands for a timeout.
+    /// Handles the reply to the call that [`poll`](Self::poll) returned. `None` means that the call timed out.
     pub(super) fn handle_reply(&mut self, cache: &mut Accessors, now: Instant, reply: Option<&Reply>) {
         let answer = match reply {
             Some(Ok(Response::Tokens(read))) => Some(read.value.first().map(|token| token.accessor())),
@@ -162,9 +169,9 @@ impl Lookup {
         match answer {
             Some(Some(accessor)) => {
                 self.found = Found::Token(accessor);
-                cache.insert(self.key(), self.found, now + FRESH);
+                cache.insert(self.key(), self.found, now + CACHE_TTL);
             }
-            // A deleted token keeps its last known accessor in the record, which shows who still uses it.
+            // Keep the last known accessor of a deleted token, so that the record shows who still uses the token.
             Some(None) if self.found.accessor().is_some() => {}
             Some(None) => self.found = Found::Nothing,
             None => cache.insert(self.key(), Found::Unconfirmed(self.found.accessor()), now + BACKOFF),

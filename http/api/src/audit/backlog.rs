@@ -1,4 +1,5 @@
-//! The bounded queue between requests and the file. A request never waits for the disk.
+//! A bounded queue for audit records that have not been written to the file yet. Because of the queue, requests never
+//! block on the disk.
 
 use std::collections::VecDeque;
 use std::time::{Duration, SystemTime};
@@ -6,14 +7,14 @@ use std::time::{Duration, SystemTime};
 use lictor_core::time::Instant;
 use serde_json::json;
 
-/// The response to a write that is refused because it could not be recorded.
+/// The error message for rejecting a write request that the audit log cannot record.
 pub const REFUSED: &str = "the write was refused, because this agent cannot write its audit log: run 'lictor status' on \
     the agent to see the cause, or use another agent";
 
-/// The size in bytes above which no further line is added to a batch.
+/// The size limit of a batch in bytes. Once a batch exceeds this size, no further line is added.
 const BATCH_BYTES: usize = 64 << 10;
 
-/// The duration of a write after which the disk counts as failing.
+/// The timeout for a write. If a write takes longer, the disk counts as failing.
 const STALL: Duration = Duration::from_secs(5);
 
 /// The state of the audit log, for metrics and `lictor status`.
@@ -26,18 +27,19 @@ pub struct Health {
     pub lost: u64,
     /// The size of the queue in bytes.
     pub queued_bytes: usize,
-    /// The reason why records do not reach the file at the moment.
+    /// The reason why records currently cannot be written, if any.
     pub failure: Option<String>,
 }
 
-/// The lines that are not yet on disk.
+/// The queue of audit log lines that are not yet on disk.
 #[derive(Debug)]
 pub struct Backlog {
     capacity: usize,
     lines: VecDeque<String>,
-    /// The number of lost records that no line reports yet, and the times of the first and the last of them.
+    /// The gap in the log that has not been reported yet. Holds the number of dropped records, and the times of the
+    /// first and the last dropped record.
     gap: Option<(u64, SystemTime, SystemTime)>,
-    /// The number of lines that are being written, and the start of that write.
+    /// The number of lines in the write in progress, and the time at which the write started.
     writing: Option<(usize, Instant)>,
     health: Health,
 }
@@ -46,13 +48,13 @@ impl Backlog {
     /// The capacity of an agent's queue in bytes.
     pub const CAPACITY: usize = 16 << 20;
 
-    /// Returns an empty queue for `capacity` bytes.
+    /// Creates an empty queue that holds up to `capacity` bytes.
     #[must_use]
     pub fn new(capacity: usize) -> Self {
         Self { capacity, lines: VecDeque::new(), gap: None, writing: None, health: Health::default() }
     }
 
-    /// Handles an attempt to open the file at the start. `failure` is the cause if the attempt failed.
+    /// Handles the result of opening the file at startup. `failure` is the error, if any.
     pub fn handle_opened(&mut self, failure: Option<String>) {
         self.health.failure = failure;
     }
@@ -74,7 +76,7 @@ impl Backlog {
         self.lines.push_back(line);
     }
 
-    /// Adds a line that counts the lost records, at the place where they are missing.
+    /// Marks the gap in the log by appending a line that states the number of dropped records.
     fn report_gap(&mut self) {
         let Some((count, first, last)) = self.gap.take() else { return };
         let [first, last] = [first, last].map(|time| humantime::format_rfc3339_micros(time).to_string());
@@ -109,13 +111,14 @@ impl Backlog {
         self.health.failure = result.err();
     }
 
-    /// Returns whether everything has been written.
+    /// Returns whether all records have been written.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.lines.is_empty() && self.gap.is_none()
     }
 
-    /// Returns the state of the log. A queue that is half full counts as failing, which leaves room for requests in progress.
+    /// Returns the state of the log. The log counts as failing once the queue is more than half full. The other half of
+    /// the queue is reserved for requests that are already in progress.
     #[must_use]
     pub fn health(&self, now: Instant) -> Health {
         let is_stalled = self.writing.is_some_and(|(_, since)| now.since(since) >= STALL);

@@ -1,4 +1,4 @@
-//! The record of one request, from its arrival to its line in the log.
+//! Builds the audit record of one request, from the request's arrival to the line in the log.
 
 use std::fmt::{self, Write as _};
 use std::time::{Duration, SystemTime};
@@ -25,10 +25,11 @@ use crate::routes;
 use crate::translate::{self, Head};
 use crate::{cross_origin, path};
 
-/// The maximum number of objects in a record. It is the default limit on the operations of a transaction.
+/// The maximum number of objects in a record. It equals the default limit on the number of operations in a transaction.
 const MAX_OBJECTS: usize = 128;
 
-/// Returns whether the audit log treats a request as a write. Every request is one unless it is known to only read.
+/// Returns whether the audit log treats a request as a write. A request counts as a write unless it is known to be
+/// read-only.
 #[must_use]
 pub fn is_write(request: &Request) -> bool {
     match request.unwrapped() {
@@ -36,7 +37,7 @@ pub fn is_write(request: &Request) -> bool {
         | Request::Catalog(catalog::Request::Datacenters)
         | Request::Coordinate(coordinate::Request::Datacenters)
         | Request::Exec(exec::Request::Collect { .. }) => false,
-        request => cross_origin::changes_something(request),
+        request => cross_origin::changes_state(request),
     }
 }
 
@@ -52,7 +53,7 @@ enum Outcome {
     Unknown,
 }
 
-/// The way in which a request was authenticated.
+/// How a request was authenticated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 enum Auth {
@@ -92,7 +93,7 @@ struct Line<'e> {
 pub struct Entry {
     time: SystemTime,
     source: String,
-    /// The method and the route's template, without any text of the client.
+    /// The method and the route template. Contains no client-supplied text.
     endpoint: String,
     operation: String,
     datacenter: Option<String>,
@@ -102,11 +103,12 @@ pub struct Entry {
     /// Whether the request only keeps a session or a check alive.
     is_heartbeat: bool,
     auth: Auth,
-    /// The secret of the token that applies; empty if there is none.
+    /// The secret of the request's effective token, or empty if there is none.
     secret: String,
     caller: Option<Lookup>,
     objects: Vec<Object>,
-    /// The tokens that the legacy API names by their secrets.
+    /// The accessor lookups for the tokens that a legacy ACL request names. The legacy API identifies tokens by their
+    /// secrets.
     tokens: Vec<Lookup>,
     outcome: Option<Outcome>,
     status: Option<StatusCode>,
@@ -122,7 +124,7 @@ impl fmt::Debug for Entry {
 impl Entry {
     fn new(time: SystemTime, source: String, acl: &Acl, token: Option<&str>) -> Self {
         let is_recovery = |secret: &str| {
-            // Comparing hashes reveals nothing about the token through timing.
+            // Compare hashes, so that timing reveals nothing about the token.
             acl.agent_master_token.as_ref().is_some_and(|own| accessors::key(None, own) == accessors::key(None, secret))
         };
         let default = acl.token.as_deref().filter(|token| !token.is_empty());
@@ -153,7 +155,7 @@ impl Entry {
         }
     }
 
-    /// Begins the record of an HTTP request from the client at `source`. `acl` has the agent's current tokens.
+    /// Starts the record of an HTTP request from the client at `source`. `acl` holds the agent's current tokens.
     #[must_use]
     pub fn of_request(time: SystemTime, source: String, acl: &Acl, head: &Head) -> Self {
         let decoded = path::decode(head.uri.path()).unwrap_or_default();
@@ -182,7 +184,7 @@ impl Entry {
         entry
     }
 
-    /// Begins the record of a call that the web UI makes for the client at `source`.
+    /// Starts the record of a call that the web UI makes for the client at `source`.
     #[must_use]
     pub fn of_ui_call(time: SystemTime, source: String, acl: &Acl, call: &Call) -> Self {
         let mut entry = Self::new(time, source, acl, call.token.as_deref());
@@ -191,7 +193,7 @@ impl Entry {
         entry
     }
 
-    /// Records the call into which the request was translated.
+    /// Records the call that the request was translated into.
     pub fn note_call(&mut self, call: &Call) {
         let request = call.request.unwrapped();
         self.operation = variants(request);
@@ -249,7 +251,7 @@ impl Entry {
         if self.is_write {
             self.objects.extend(objects::of_response(response));
         }
-        // An update names its token in the request already.
+        // An update already names its token in the request, so avoid recording the token twice.
         if let Response::TokenSet { id, .. } = response
             && !self.tokens.iter().any(|token| token.is_for(id))
         {
@@ -258,7 +260,7 @@ impl Entry {
     }
 
     fn note_error(&mut self, error: &Error) {
-        // The text of an error may quote the request.
+        // Record only the variant name, because the error message may quote the request.
         self.error = Some(variants(if error.is_permission_denied() { &Error::PermissionDenied } else { error }));
         let is_in_doubt = matches!(
             error,
@@ -278,11 +280,11 @@ impl Entry {
         });
     }
 
-    /// Records the status of the response, and the error behind it if there is one.
+    /// Records the response status and the error that caused it, if any.
     pub fn note_response(&mut self, status: StatusCode, reason: Option<&Error>) {
         self.status = Some(status);
         match reason {
-            // The agent has answered, but the ACL record does not exist or the result is too large to send.
+            // The call succeeded, but the ACL record does not exist or the result is too large to send.
             _ if self.outcome == Some(Outcome::Success)
                 && matches!(status, StatusCode::FORBIDDEN | StatusCode::PAYLOAD_TOO_LARGE) =>
             {
@@ -296,26 +298,27 @@ impl Entry {
 
     fn conclude(&mut self, outcome: Outcome) {
         self.outcome = Some(outcome);
-        // The servers have accepted the token, so they can name it now even if they could not before.
+        // The servers accepted the token, so a lookup that failed earlier can succeed now.
         if matches!(outcome, Outcome::Success | Outcome::NotApplied) && !self.is_local {
             self.caller.iter_mut().chain(&mut self.tokens).for_each(Lookup::retry);
         }
     }
 
-    /// Returns whether the request is a write, as far as it has been parsed.
+    /// Returns whether the request is a write, based on what has been parsed so far.
     #[must_use]
     pub const fn is_write(&self) -> bool {
         self.is_write
     }
 
-    /// Returns whether the request may be refused because the log cannot be written. Refusing the renewal of a session or the
-    /// update of a check would release locks and take services out of the catalog.
+    /// Returns whether the request may be rejected while the log cannot be written. Session renewals and check updates
+    /// are never rejected, because rejecting them would release locks and remove services from the catalog.
     #[must_use]
     pub const fn may_be_refused(&self) -> bool {
         self.is_write && !self.is_heartbeat
     }
 
-    /// Returns the next call that is needed to find an accessor. Pass its reply to [`handle_lookup`](Self::handle_lookup).
+    /// Returns the next call for looking up a token's accessor (its public ID). Pass the reply to
+    /// [`handle_lookup`](Self::handle_lookup).
     pub fn poll_lookup(&mut self, accessors: &Accessors, now: Instant) -> Option<Call> {
         if self.caller.is_none() && matches!(self.auth, Auth::Token | Auth::DefaultToken) {
             self.caller = Some(Lookup::new(&self.secret, self.datacenter.as_deref()));
@@ -323,14 +326,14 @@ impl Entry {
         self.caller.iter_mut().chain(&mut self.tokens).find_map(|lookup| lookup.poll(accessors, now))
     }
 
-    /// Returns the time after which the driver gives up on the call that [`poll_lookup`](Self::poll_lookup) has returned.
+    /// Returns the timeout for the call that [`poll_lookup`](Self::poll_lookup) returned.
     #[must_use]
     pub fn lookup_timeout(&self) -> Duration {
         let open = self.caller.iter().chain(&self.tokens).find(|lookup| !lookup.is_done());
         open.map_or(Duration::ZERO, |lookup| lookup.timeout(self.is_local))
     }
 
-    /// Handles the reply to a lookup, or `None` after a timeout.
+    /// Handles the reply to a lookup call. `None` means that the call timed out.
     pub fn handle_lookup(&mut self, accessors: &mut Accessors, now: Instant, reply: Option<&Reply>) {
         if let Some(lookup) = self.caller.iter_mut().chain(&mut self.tokens).find(|lookup| !lookup.is_done()) {
             lookup.handle_reply(accessors, now, reply);
@@ -349,7 +352,7 @@ impl Entry {
         }
     }
 
-    /// Returns the record as one line of JSON with its newline. `node` is the agent's name.
+    /// Returns the record as one newline-terminated line of JSON. `node` is the agent's name.
     #[must_use]
     pub fn line(&self, node: &str) -> String {
         let (auth, accessor) = self.identity();
@@ -383,7 +386,8 @@ fn outcome_of(status: StatusCode) -> Outcome {
     }
 }
 
-/// Ends JSON with a newline, and escapes the characters that JSON allows but that terminals and line readers interpret.
+/// Appends a newline to `json`. Also escapes characters that JSON allows but that terminals or line readers treat
+/// specially.
 fn one_line(json: &str) -> String {
     let mut line = String::with_capacity(json.len() + 1);
     for character in json.chars() {

@@ -1,11 +1,12 @@
-//! The decisions of the audit log: which requests are recorded, what a record contains, and what happens while the file cannot
-//! be written. The HTTP server and the simulator drive the same code.
+//! The logic of the audit log: which requests are recorded, what a record contains, and what happens while the file
+//! cannot be written. The HTTP server and the simulator drive the same code.
 //!
-//! A driver creates an [`Entry`] for each request and tells it what the request turned out to be. Before it runs the request,
-//! and again afterwards, it makes the calls of [`Entry::poll_lookup`]. It then adds [`Entry::line`] to the [`Backlog`].
+//! A driver creates an [`Entry`] for each request and updates the entry as the request is parsed and answered. Before
+//! and after running the request, the driver makes the calls that [`Entry::poll_lookup`] returns. Finally, the driver
+//! adds [`Entry::line`] to the [`Backlog`].
 //!
-//! A record is built from an allowlist. It never contains a body, a query string or the text of an error, so a new kind of
-//! request is recorded without a change here and cannot leak a value.
+//! A record is built from an allowlist, and never contains a body, a query string or an error message. A new kind of
+//! request is therefore recorded without changes to this module, and cannot leak a value.
 
 mod accessors;
 mod backlog;

@@ -1,4 +1,4 @@
-//! The names of operations and errors, derived from their enum variants.
+//! Derives the names of operations and errors in audit records from their enum variants.
 
 use serde::Serialize;
 use serde::ser::{Impossible, Serializer};
@@ -6,12 +6,12 @@ use serde::ser::{Impossible, Serializer};
 /// Returns the names of a value's nested enum variants, such as `acl.change.create_token`. The data inside is never read.
 pub(super) fn variants(value: &impl Serialize) -> String {
     let mut path = String::new();
-    // The serializer always ends with an error, at the first value that is not a variant.
+    // The serializer always stops with an error at the first value that is not a variant.
     let _ = value.serialize(Variants(&mut path));
     path
 }
 
-/// Converts the identifier at the start of a text from `CamelCase` to `snake_case`.
+/// Converts the identifier at the start of `text` from `CamelCase` to `snake_case`.
 pub(super) fn snake_case(text: &str) -> String {
     let mut name = String::new();
     for letter in text.chars().take_while(char::is_ascii_alphanumeric) {
@@ -38,7 +38,7 @@ impl Variants<'_> {
     }
 }
 
-/// Implements methods of [`Serializer`] that stop at once.
+/// Implements [`Serializer`] methods that immediately return an error.
 macro_rules! stop_at {
     ($($method:ident($($argument:ty),*) -> $result:ty;)+) => {$(
         fn $method(self $(, _: $argument)*) -> Result<$result, Stop> {

@@ -1,4 +1,5 @@
-//! The objects that a request concerns. A request that is not listed here is still recorded, with the name in its path.
+//! Extracts the objects that a request affects, such as keys and services, for the request's audit record. If this
+//! module does not list a request type, the record uses the name from the URL path instead.
 
 use std::fmt::Write as _;
 
@@ -18,7 +19,7 @@ use crate::form::Route;
 /// The maximum length of a name in bytes.
 const NAME_BYTES: usize = 512;
 
-/// The length of a UUID as text, and of the part of it that is recorded.
+/// The length of a UUID in text form. Only its first `UUID_PREFIX` bytes are recorded.
 const UUID_BYTES: usize = 36;
 const UUID_PREFIX: usize = 8;
 
@@ -30,7 +31,7 @@ pub(super) struct Object {
     name: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     verb: Option<String>,
-    /// Whether the cluster supplied the name, which is then known not to be a secret.
+    /// Whether the cluster supplied the name, rather than the client. A name from the cluster is never a secret.
     #[serde(skip)]
     is_public: bool,
 }
@@ -56,20 +57,20 @@ impl Object {
         Self { verb: Some(variants(verb)), ..self }
     }
 
-    /// Returns the object as it is recorded: without `secret`, and with a name of bounded length.
+    /// Returns a copy for the record, with `secret` masked and the name truncated.
     pub(super) fn redacted(&self, secret: &str) -> Self {
         let name = if self.is_public { self.name.clone() } else { redacted(&self.name, secret) };
         Self { name, verb: self.verb.clone(), ..*self }
     }
 }
 
-/// Masks `secret` and other recognizable secrets in a client's text, and limits its length.
+/// Masks `secret` and other recognizable secrets in client-supplied text, and truncates the result.
 pub(super) fn redacted(text: &str, secret: &str) -> String {
     truncate(&shorten_uuids(&redact(text, &[secret])), NAME_BYTES).into_owned()
 }
 
-/// Cuts every UUID down to its first digits. Session IDs are part of the keys of semaphores and of `exec` jobs, and a token's
-/// secret that is sent in place of an ID looks like one.
+/// Truncates every UUID in `text` to its first digits, because a UUID may be a secret. For example, the keys of
+/// semaphores and `exec` jobs contain session IDs. A client may also send a token secret in place of an ID.
 fn shorten_uuids(text: &str) -> String {
     let is_uuid = |bytes: &[u8]| Uuid::try_parse_ascii(bytes).is_ok();
     let (mut shortened, mut rest) = (String::new(), text);
@@ -80,24 +81,25 @@ fn shorten_uuids(text: &str) -> String {
     shortened + rest
 }
 
-/// Returns an object for an ID that grants access by itself, such as that of a session. The ID may be malformed.
+/// Returns an object with a truncated ID. Use this for IDs that grant access by themselves, such as session IDs. `id`
+/// does not have to be well-formed.
 fn capability(kind: &'static str, id: &str) -> Object {
     Object::new(kind, format!("{}-***", &id[..id.floor_char_boundary(UUID_PREFIX)]))
 }
 
-/// Returns the objects that have a name.
+/// Returns an object for each `(kind, name)` pair whose name is not empty.
 fn named<const N: usize>(names: [(&'static str, &str); N]) -> Vec<Object> {
     names.into_iter().filter(|(_, name)| !name.is_empty()).map(|(kind, name)| Object::new(kind, name)).collect()
 }
 
-/// Returns an ID, or the name that stands for a missing ID.
+/// Returns `id`, or `name` if `id` is empty.
 fn id_or_name<'t>(id: &'t str, name: &'t str) -> &'t str {
     if id.is_empty() { name } else { id }
 }
 
-/// Returns the object in the path of a request, if the route's placeholder is known not to stand for a secret.
+/// Returns the object that the URL path names. Returns `None` if the route's placeholder might hold a secret.
 pub(super) fn in_path(route: &Route, name: &[u8]) -> Option<Object> {
-    let kind = match route.name.strip_suffix(route.behind_name())? {
+    let kind = match route.name.strip_suffix(route.name_suffix())? {
         "<key>" => "key",
         "<prefix>" => "prefix",
         "<node>" => "node",
@@ -106,8 +108,8 @@ pub(super) fn in_path(route: &Route, name: &[u8]) -> Option<Object> {
         "<ID>" if route.path.starts_with("agent/") => "id",
         _ => return None,
     };
-    // The name of a prepared query may be its ID, which `redacted` shortens.
-    Some(Object::new(kind, name.strip_suffix(route.behind_name().as_bytes()).unwrap_or(name)))
+    // A prepared query may be addressed by its ID, which `redacted` truncates.
+    Some(Object::new(kind, name.strip_suffix(route.name_suffix().as_bytes()).unwrap_or(name)))
 }
 
 /// Returns the objects that a request names.
@@ -210,7 +212,7 @@ fn of_agent(request: &agent::Request) -> Vec<Object> {
     }
 }
 
-/// Returns the record with this ID, unless the ID is nil.
+/// Returns an object for the ACL record with this ID, or an empty list if the ID is nil.
 fn with_id(kind: &'static str, id: Uuid) -> Vec<Object> {
     (!id.is_nil()).then(|| Object::new(kind, id.to_string())).into_iter().collect()
 }
@@ -250,7 +252,8 @@ fn of_auth_change(change: &AuthChange) -> Vec<Object> {
     }
 }
 
-/// Returns the secret by which a request of the legacy ACL API names a token. The record has that token's accessor instead.
+/// Returns the token secret that a legacy ACL request names. The legacy API uses the secret as the token's ID. The
+/// audit record contains the token's accessor instead.
 pub(super) fn legacy_token(request: &Request) -> Option<&str> {
     let secret = match request {
         Request::Acl(acl::Request::Set(token)) => &token.id,
@@ -284,7 +287,8 @@ pub(super) fn of_response(response: &Response) -> Vec<Object> {
     }
 }
 
-/// Returns the targets of an `exec` job, and the name of its command if it has one. A command line may contain secrets.
+/// Returns the targets of an `exec` job. If the job runs a named command, the result includes the command's name. The
+/// command line is omitted because it may contain secrets.
 pub(super) fn of_job(command: &CommandSpec, options: &Options) -> Vec<Object> {
     let name = if let CommandSpec::Named { name, .. } = command { name.as_str() } else { "" };
     named([

@@ -1,4 +1,4 @@
-//! `/v1/catalog/*`: nodes and services of the whole datacenter.
+//! `/v1/catalog/*`: the nodes and services of the whole datacenter.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::response::{self, Refusal};
 use crate::types::{CatalogServiceJson, NodeJson, NodeServicesJson, ServiceJson, ServicesByIdJson};
 use crate::unsupported_fields;
 
-/// Parses a registration of a node, and of a service and checks on it.
+/// Parses the registration of a node, with an optional service and checks.
 pub(crate) fn register(form: Form<'_>) -> Parsing {
     let (datacenter, keeps_node, registration) = decoded(&form.body()?, |fields| {
         (fields.text("Datacenter"), fields.flag("SkipNodeUpdate"), Box::new(registration(fields)))
@@ -38,7 +38,7 @@ pub(crate) fn deregister(form: Form<'_>) -> Parsing {
     write(Request::Deregister(deregistration), &datacenter, form)
 }
 
-/// Returns the call for a write. A datacenter named in the body takes precedence.
+/// Returns the call for a write. A datacenter in the body takes precedence over the query parameter.
 fn write(request: Request, datacenter: &str, form: Form<'_>) -> Parsing {
     let named = Some(datacenter.to_ascii_lowercase()).filter(|name| !name.is_empty());
     let datacenter = named.or_else(|| form.params.datacenter());
@@ -95,7 +95,7 @@ pub(crate) fn node_services(form: Form<'_>) -> Parsing {
     )
 }
 
-/// Reads `?near` and `?node-meta`.
+/// Parses the `?near` and `?node-meta` parameters.
 pub(crate) fn filter(params: &Params<'_>) -> Filter {
     let pair = |pair: &[u8]| {
         let text = text(pair);
@@ -124,7 +124,7 @@ fn registration(fields: &Fields<'_>) -> Registration {
     }
 }
 
-/// Reads a service without its node.
+/// Parses a service, without its node, from JSON fields.
 pub(crate) fn service(fields: &Fields<'_>) -> Service {
     unsupported_fields::refuse_service(fields);
     Service {
@@ -144,7 +144,7 @@ pub(crate) fn service(fields: &Fields<'_>) -> Service {
     }
 }
 
-/// Reads a check.
+/// Parses a check from JSON fields.
 pub(crate) fn check(fields: &Fields<'_>) -> Check {
     unsupported_fields::refuse_scope(fields);
     Check {

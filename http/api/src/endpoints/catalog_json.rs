@@ -1,4 +1,4 @@
-//! Converts stored nodes, services and checks to their borrowed JSON twins, for all endpoints that return them.
+//! Converts stored nodes, services and checks to the borrowed JSON types that the endpoints serialize.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

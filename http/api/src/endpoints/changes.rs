@@ -1,4 +1,4 @@
-//! `/v1/changes`: the parser of a change stream's request, and the encoding of its events.
+//! `/v1/changes`: parses the request for a change stream and encodes the stream's events.
 
 use std::time::Duration;
 
@@ -22,18 +22,19 @@ use crate::response::{self, HttpResponse, Refusal};
 use crate::restrictions::{BLOCKED, Restrictions};
 use crate::types::{ChangeEvent, ChangeEventJson, EntryJson, RemovedInstanceJson, ServiceChangeJson};
 
-/// The default time between two heartbeats of an idle stream.
+/// The default heartbeat interval of an idle stream.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(10);
-/// The shortest and the longest time between two heartbeats.
+/// The minimum and maximum heartbeat interval.
 const HEARTBEAT_RANGE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(60));
 
 const EVENT_STREAM: &str = "text/event-stream";
 
-/// Parameters of other reads that a stream cannot honor. Ignoring them would return data that the client did not ask for.
+/// The read parameters that a stream does not support. They are rejected, because a stream that ignored them would
+/// return data that the client did not request.
 const UNSUPPORTED: [&str; 6] = ["cached", "max_stale", "filter", "tag", "passing", "node-meta"];
 
-/// The request body. Unlike [`ChangeSelectors`](crate::types::ChangeSelectors), it rejects unknown fields, so that a misspelled field
-/// does not silently watch nothing.
+/// The request body. Unlike [`ChangeSelectors`](crate::types::ChangeSelectors), this type rejects unknown fields.
+/// Otherwise a misspelled field would silently create a stream that watches nothing.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "PascalCase")]
 struct Body {
@@ -45,7 +46,7 @@ struct Body {
     services: Option<Vec<String>>,
 }
 
-/// Parses a request for a change stream into its first read.
+/// Parses a request for a change stream and returns the call for the stream's first read.
 pub(crate) fn open(form: Form<'_>) -> Parsing {
     form.check_method()?;
     let params = form.params;
@@ -113,7 +114,8 @@ fn position(form: &Form<'_>, index: Index) -> Result<Option<Position>, Refusal> 
     }
 }
 
-/// Fails if the endpoint that returns the same data as one of the selectors is blocked.
+/// Fails if a selector would expose blocked data. Data counts as blocked if `restrictions` block the endpoint that
+/// normally serves the data.
 pub(crate) fn check_blocked(restrictions: &Restrictions, selection: &Selection) -> Result<(), Refusal> {
     if restrictions.is_empty() {
         return Ok(());
@@ -132,7 +134,7 @@ pub(crate) const fn content_type(shape: Shape) -> &'static str {
     if matches!(shape, Shape::EventStream) { EVENT_STREAM } else { "application/x-ndjson" }
 }
 
-/// Returns a finite response with the events of one batch.
+/// Returns a complete, non-streaming response with the events of one batch.
 pub(crate) fn response(read: &Read<Box<Batch>>, shape: Shape, datacenter: &str) -> HttpResponse {
     let mut response = HttpResponse::new(events(read, shape, datacenter));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type(shape)));
@@ -153,7 +155,7 @@ fn events(Read { meta, value: batch }: &Read<Box<Batch>>, shape: Shape, datacent
     out.into()
 }
 
-/// Encodes the last event of a stream that failed.
+/// Encodes the error event that ends a failed stream.
 pub(crate) fn failure(error: &Error, shape: Shape) -> Bytes {
     let Refusal { status, text, .. } = Refusal::of(error);
     let (status, error) = (Some(status.as_u16()), text.into_owned());

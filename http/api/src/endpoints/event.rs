@@ -7,7 +7,7 @@ use crate::params::Params;
 use crate::types::EventJson;
 use crate::types::borrowed::Base64;
 
-/// Version of the event format.
+/// The version of the event format.
 const VERSION: u32 = 1;
 
 /// Parses a request to fire an event. The body is the event's payload.

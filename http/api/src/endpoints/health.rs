@@ -1,4 +1,4 @@
-//! `/v1/health/*`: states of checks and healthy instances.
+//! `/v1/health/*`: the status of health checks and the health of service instances.
 
 use lictor_core::api::health::{Instance, Request};
 

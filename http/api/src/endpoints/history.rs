@@ -1,4 +1,4 @@
-//! `/v1/history/*`, and the parameters `?at` and `?purge` of `/v1/kv/<key>`.
+//! Key history: `/v1/history/*`, and the `?at` and `?purge` parameters of `/v1/kv/<key>`.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ use crate::types::{
     EntryJson, HistoryPrefixJson, KeyDiffJson, KeyDifferenceJson, KeyHistoryJson, KeyVersionJson, RollbackOutcomeJson,
 };
 
-/// The number of versions or differences in a page without `?limit`.
+/// The number of versions or differences per page if `?limit` is absent.
 const DEFAULT_LIMIT: usize = 1000;
 
 pub(crate) fn prefixes(form: Form<'_>) -> Parsing {
@@ -39,7 +39,7 @@ pub(crate) fn enable(form: Form<'_>) -> Parsing {
     form.call(Request::Enable { prefix: Key::copy_from_slice(form.name), settings }, Shape::Json)
 }
 
-/// Reads settings from a body. An absent field gets its default.
+/// Parses history settings from a request body. Absent fields get their defaults.
 fn settings(fields: &Fields<'_>) -> Settings {
     fields.only(&[&["MaxVersions", "MaxAge", "MaxBytes"]]);
     let mut settings = Settings::default();
@@ -77,7 +77,7 @@ pub(crate) fn rollback(form: Form<'_>) -> Parsing {
     form.call(Request::Rollback { scope: scope(form)?, to, cas }, Shape::Json)
 }
 
-/// Parses `DELETE /v1/history/kv/<key>`, which keeps the current values unless it has `?delete`.
+/// Parses `DELETE /v1/history/kv/<key>`, which keeps the current values unless `?delete` is given.
 pub(crate) fn purge(form: Form<'_>) -> Parsing {
     parse_purge(form, flag(form, "delete")?)
 }
@@ -120,12 +120,15 @@ fn scope(form: Form<'_>) -> Result<Scope, Refusal> {
     kv::require_key(form).map(|()| Scope::Key(name))
 }
 
-/// Returns whether a flag is present. Refuses a value such as `false`, with which the request would do more than the caller meant.
+/// Returns whether a flag is present. Fails if the flag has a value such as `false`, because treating that flag as set
+/// would do more than the caller intended.
 fn flag(form: Form<'_>, name: &str) -> Result<bool, Refusal> {
     match form.params.first(name) {
-        Some(value) if !matches!(value, b"" | b"1") && !value.eq_ignore_ascii_case(b"true") => Err(
-            Refusal::bad_request(format!("?{name} takes no value: remove the value, or remove ?{name} to turn it off")),
-        ),
+        Some(value) if !matches!(value, b"" | b"1") && !value.eq_ignore_ascii_case(b"true") => {
+            Err(Refusal::bad_request(format!(
+                "?{name} takes no value: write ?{name} alone to enable the option, or omit the parameter to disable it"
+            )))
+        }
         value => Ok(value.is_some()),
     }
 }
@@ -172,7 +175,7 @@ fn confirm_purge(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
     Some(response::confirm(response::json(done, target), "purge"))
 }
 
-/// Returns the parts of the reply to a read at an index.
+/// Extracts the metadata, the entries and the next cursor from a reply. The reply belongs to a read with `?at`.
 fn entries_of(reply: &Reply) -> Option<(&ReadMeta, &Entries, Option<&Cursor>)> {
     let Ok(Response::History(read)) = reply else { return None };
     let Answer::Entries { entries, next } = &read.value else { return None };
@@ -197,7 +200,7 @@ fn entries_at(meta: &ReadMeta, entries: &Entries, target: Target<'_>) -> HttpRes
     response::confirm(kv::entries(&Read { meta: *meta, value: entries.clone() }, target), "at")
 }
 
-/// Returns the response to an operation on history.
+/// Returns the response to a history request.
 pub(crate) fn respond(Read { meta, value }: &Read<Answer>, target: Target<'_>) -> HttpResponse {
     match value {
         Answer::Prefixes(prefixes) => response::read(meta, &prefixes.iter().map(prefix_json).collect::<Vec<_>>(), target),
@@ -206,7 +209,7 @@ pub(crate) fn respond(Read { meta, value }: &Read<Answer>, target: Target<'_>) -
             response::read(meta, &KeyHistoryJson { prefix: key_text(prefix), since: since.0, versions, next }, target)
         }
         Answer::Entries { entries, next: None } => entries_at(meta, entries, target),
-        // The client did not ask for a page, and would take a part of the listing for all of it.
+        // The client did not request pagination, and would mistake a partial listing for the complete one.
         Answer::Entries { next: Some(_), .. } => response::failed(&Problem::TooLarge.error(format!(
             "the listing exceeds {MAX_PAGE_ITEMS} keys or {MAX_PAGE_BYTES} bytes: read it in pages with ?limit and ?after"
         ))),
@@ -218,7 +221,7 @@ pub(crate) fn respond(Read { meta, value }: &Read<Answer>, target: Target<'_>) -
             let [written, deleted] = [written, deleted].map(|keys| keys.iter().map(|key| key_text(key)).collect());
             response::json(&RollbackOutcomeJson { applied: *is_applied, index: meta.index.0, written, deleted }, target)
         }
-        _ => response::plain(http::StatusCode::INTERNAL_SERVER_ERROR, "this result has no HTTP representation"),
+        _ => response::plain(http::StatusCode::INTERNAL_SERVER_ERROR, "the agent's internal result cannot be converted to an HTTP response"),
     }
 }
 
@@ -276,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_requests_are_refused_with_their_cause() {
+    fn invalid_requests_are_rejected_with_the_cause() {
         for (request, body, cause) in [
             ("PUT history/prefix/a", r#"{"MaxVersions": 1}"#, "MaxVersions is out of range"),
             ("PUT history/prefix/a", r#"{"MaxAge": "-1h"}"#, "MaxAge is out of range"),
@@ -307,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_carries_any_key() {
+    fn cursor_round_trips_any_key() {
         let cursor = Cursor::new(Index(7), Key::from_static(b"a.b/\xff +"));
         assert_eq!(parse_cursor(&cursor_text(&cursor)), Some(cursor));
     }

@@ -10,7 +10,7 @@ use crate::form::{Form, Parsing, Shape};
 use crate::response::{self, Refusal};
 use crate::types::KeyringJson;
 
-/// The error text for a keyring change whose server did not report a result.
+/// The error message for a keyring change with an unknown outcome. It is used if the server did not report a result.
 const OUTCOME_UNKNOWN: &str = "rpc error: lost contact with the server; the keyring change may or may not have taken \
                                place: repeat the command";
 
@@ -29,7 +29,8 @@ pub(crate) fn parse(form: Form<'_>) -> Parsing {
     form.call_here(request, shape)
 }
 
-/// Returns the request for a method that this endpoint allows. Every method except GET takes a key in the body.
+/// Returns the keyring request that corresponds to an HTTP method. The caller must already have validated the method.
+/// Every method except GET takes a key in the body.
 fn request(method: &Method, body: &[u8]) -> Result<Request, Refusal> {
     if *method == Method::GET {
         return Ok(Request::List);
@@ -48,13 +49,13 @@ fn request(method: &Method, body: &[u8]) -> Result<Request, Refusal> {
     })
 }
 
-/// Returns the refusal for an error. Permission errors have Consul's text and status.
+/// Converts an error to a `Refusal`. Permission errors use Consul's message and status.
 fn refusal(request_reads: bool, error: &Error) -> Refusal {
     let denied = if request_reads { "Reading keyring denied by ACLs" } else { "Modifying keyring denied due to ACLs" };
     let text = match error {
         Error::PermissionDenied => denied.to_owned(),
         Error::Lacks { token, rule } => format!("{denied}: {token} lacks {rule}"),
-        // The general text names the leader, but any server can run a keyring change.
+        // The generic message mentions the leader, but any server can run a keyring change.
         Error::LeaderUnreachable if !request_reads => OUTCOME_UNKNOWN.to_owned(),
         error => return Refusal::of(error),
     };
@@ -68,8 +69,8 @@ impl<'r> From<&'r Ring> for KeyringJson<'r> {
     }
 }
 
-/// Returns the response body, or an error that lists the failures of each pool and node. A key listing succeeds even if some nodes did not
-/// respond, because operators need to see the remaining nodes' keys while a node is down.
+/// Returns the response body, or an error that lists the failures of each pool and node. Listing the keys succeeds even
+/// if some nodes did not respond, because operators still need to see the keys of the other nodes.
 pub(crate) fn results(rings: &[Ring]) -> Result<Vec<KeyringJson<'_>>, Refusal> {
     let mut errors = Vec::new();
     for ring in rings {
@@ -94,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn methods_name_the_operation_and_bodies_the_key() {
+    fn method_selects_the_operation_and_body_holds_the_key() {
         let key = "3lg9DxVfKNzI8O+IQ5Ek+Q==";
         let body = format!(r#"{{"Key": "{key}"}}"#);
         let read = |method| request(&method, body.as_bytes()).map_err(|refusal| refusal.text.into_owned());
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn results_are_shown_as_consul_shows_them() {
+    fn results_match_consuls_format() {
         let keys = BTreeMap::from([("a==".to_owned(), 2)]);
         let lan = Ring { datacenter: "dc1".to_owned(), keys, nodes: 3, ..Ring::default() };
         let json = serde_json::to_string(&results(std::slice::from_ref(&lan)).ok().unwrap()).unwrap();

@@ -20,11 +20,13 @@ use crate::response::{self, HttpResponse, Refusal, Target};
 use crate::types::borrowed::{Base64, Text};
 use crate::types::{EntryJson, NEXT_AFTER, STORE_INDEX};
 
-/// The bytes that are escaped in a continuation marker, so that a client can put it into a query string unchanged.
+/// The bytes that are percent-encoded in a continuation marker. The encoding lets a client copy the marker into a query
+/// string unchanged.
 const MARKER: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.');
 
-/// Parses a request for one entry, for all entries with a prefix, or for their keys. Here and below, the request is validated in Consul's
-/// order, which determines the error if the request has several problems.
+/// Parses a request for one entry, for all entries with a prefix, or for the keys with a prefix. The parsers in this
+/// module run their checks in the same order as Consul. A request with several problems therefore gets the same error
+/// as in Consul.
 pub(crate) fn read(form: Form<'_>) -> Parsing {
     let read = form.params.read_options()?;
     form.check_method()?;
@@ -54,7 +56,7 @@ pub(crate) fn read(form: Form<'_>) -> Parsing {
 /// Parses a request for one page of a listing.
 fn read_page(form: Form<'_>, read: ReadOptions) -> Parsing {
     let (params, prefix) = (form.params, Key::copy_from_slice(form.name));
-    // `PageRequest::check` reports a malformed limit together with the valid range.
+    // A malformed limit becomes 0, which `PageRequest::check` rejects with a message that gives the valid range.
     let limit = params.first("limit").map_or(MAX_PAGE_KEYS, |limit| text(limit).parse().unwrap_or(0));
     let mut page = if params.has("keys") {
         PageRequest::keys(prefix, params.first("separator").map(Bytes::copy_from_slice).unwrap_or_default(), limit)
@@ -124,7 +126,7 @@ pub(super) fn require_key(form: Form<'_>) -> Result<(), Refusal> {
     if form.name.is_empty() { Err(Refusal::bad_request("Missing key name")) } else { Ok(()) }
 }
 
-/// Returns the response to `?raw`: only the value of the entry.
+/// Returns the response to `?raw`, which contains only the entry's value.
 fn raw(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
     let Ok(Response::KvEntries(read)) = reply else { return None };
     read.value.first().map(|entry| response::raw(&read.meta, entry.value.clone(), target.room))
@@ -138,7 +140,8 @@ pub(crate) fn entries(read: &Read<Entries>, target: Target<'_>) -> HttpResponse 
     }
 }
 
-/// Returns an empty list if the root has no keys. Any other prefix without keys yields status 404.
+/// Returns an empty list if a key listing of the root prefix finds no keys. For any other prefix, an empty listing
+/// yields status 404.
 fn root_keys(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
     let empty = |meta| response::read(meta, &[(); 0], target);
     match reply {
@@ -148,7 +151,7 @@ fn root_keys(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
     }
 }
 
-/// Returns the response to a read or write with `?ttl`, which confirms the parameter.
+/// Returns the response to a read or write with `?ttl`. The response confirms that the agent applied the parameter.
 fn confirm_ttl(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
     let response = match reply {
         Ok(Response::Done(done)) => response::json(done, target),
@@ -174,7 +177,7 @@ fn page_body(Read { meta, value: page }: &Read<Box<Page>>, target: Target<'_>) -
     response::read(meta, &entries.collect::<Vec<_>>(), target)
 }
 
-/// Adds the headers of a page to its response.
+/// Adds the pagination headers to the response for a page.
 pub(crate) fn with_page_headers(mut response: HttpResponse, page: &Page) -> HttpResponse {
     response.headers_mut().insert(STORE_INDEX, HeaderValue::from(page.store_index.0));
     if let Some(next) = &page.next {
@@ -183,13 +186,13 @@ pub(crate) fn with_page_headers(mut response: HttpResponse, page: &Page) -> Http
     response::confirm(response, "limit")
 }
 
-/// Sets the header with the value of `?after` for the next page.
+/// Sets the header that holds the `?after` value for the next page.
 pub(super) fn set_next_after(response: &mut HttpResponse, key: &[u8]) {
     let marker = HeaderValue::try_from(percent_encode(key, MARKER).to_string());
     response.headers_mut().insert(NEXT_AFTER, marker.expect("percent-encoded text is a valid header value"));
 }
 
-/// An entry with its TTL, as JSON. [`EntryWithTtl`](crate::types::EntryWithTtl) reads it.
+/// The JSON form of an entry with its TTL. Clients deserialize it as [`EntryWithTtl`](crate::types::EntryWithTtl).
 #[derive(Serialize)]
 struct EntryWithTtlJson<'e> {
     #[serde(flatten)]
@@ -202,7 +205,7 @@ struct EntryWithTtlJson<'e> {
 
 impl<'e> EntryWithTtlJson<'e> {
     fn new(entry: &'e Entry, lifetime: Option<Lifetime>) -> Self {
-        // Rounding down keeps the time a lower bound.
+        // Round down, so that the reported time remains a lower bound.
         let whole_seconds = |exact: Duration| time(Duration::from_secs(exact.as_secs()));
         Self {
             entry: EntryJson::new(entry),
@@ -212,7 +215,7 @@ impl<'e> EntryWithTtlJson<'e> {
     }
 }
 
-/// Returns the response to a read of keys.
+/// Returns the response to a key listing.
 pub(crate) fn keys(read: &Read<Vec<Key>>, target: Target<'_>) -> HttpResponse {
     if read.value.is_empty() {
         return response::nothing(&read.meta);
@@ -221,7 +224,7 @@ pub(crate) fn keys(read: &Read<Vec<Key>>, target: Target<'_>) -> HttpResponse {
     response::read(&read.meta, &keys, target)
 }
 
-/// List of entries, as JSON.
+/// The JSON form of a list of entries.
 struct EntriesJson<'e>(&'e Entries);
 
 impl Serialize for EntriesJson<'_> {
@@ -280,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn gets_are_by_key_by_prefix_or_of_keys() {
+    fn get_reads_a_key_a_prefix_or_key_names() {
         let options = ReadOptions::default();
         let key = Key::from_static(b"a/b");
         assert_eq!(ready("GET kv/a/b"), Request::Get { key: key.clone(), read: options.clone() });
@@ -312,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn deletes_are_by_key_by_index_or_by_prefix() {
+    fn delete_supports_cas_and_recurse() {
         let key = Key::from_static(b"k");
         assert_eq!(ready("DELETE kv/k"), Request::Delete { key: key.clone(), cas: None });
         assert_eq!(ready("DELETE kv/k?cas=5"), Request::Delete { key: key.clone(), cas: Some(Index(5)) });
@@ -325,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_needed_unless_a_prefix_will_do() {
+    fn key_is_required_unless_the_request_takes_a_prefix() {
         for request in ["GET kv/", "GET kv/?raw", "PUT kv/", "DELETE kv/"] {
             assert_eq!(refused(request), (400, "Missing key name".into()));
         }
@@ -334,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn raw_is_for_single_keys() {
+    fn raw_applies_only_to_single_keys() {
         let is_raw = |query: &str| parsed(&format!("GET kv/k?{query}"), "").unwrap().shape != Shape::Json;
         assert!(is_raw("raw") && is_raw("raw=no&pretty"));
         assert!(!is_raw("raw&recurse") && !is_raw("raw&keys") && !is_raw(""));
@@ -357,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_shown_as_consul_shows_them() {
+    fn entries_match_consuls_json() {
         assert_eq!(
             serialized(entry(b"zip", b"\xff\xfe\xfd\xfb\xff")),
             "[{\"LockIndex\":2,\"Key\":\"zip\",\"Flags\":18446744073709551615,\"Value\":\"//79+/8=\",\
@@ -373,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn each_byte_of_a_key_that_is_no_utf_8_is_shown_as_a_replacement() {
+    fn invalid_utf8_bytes_in_keys_become_replacement_characters() {
         assert_eq!(key_text(b"a\xe2\x82b\xff"), "a\u{fffd}\u{fffd}b\u{fffd}");
         assert_eq!(key_text("\u{20ac}".as_bytes()), "\u{20ac}");
     }

@@ -1,5 +1,5 @@
-//! The service mesh, namespaces, partitions and peering, which Lictor does not support. The responses are those of a Consul without these
-//! features, so that clients recognize them.
+//! Stubs for the service mesh, namespaces, partitions and peering, which Lictor does not support. The responses match
+//! those of Consul with these features disabled, so that clients recognize them.
 
 use http::{HeaderMap, HeaderName, Method, StatusCode};
 use lictor_core::api::catalog::{Filter, Request};
@@ -17,12 +17,13 @@ static SCOPES: [(&str, HeaderName, &str); 2] = [
     ("partition", HeaderName::from_static("x-consul-partition"), "Partitions"),
 ];
 
-/// Rejects a request for another namespace, partition or peer, because it must not act on this cluster's own data.
+/// Rejects a request for a non-default namespace, partition or peer. Such a request is not meant for this cluster's
+/// data and must not affect it.
 pub(crate) fn check_scope(params: &Params<'_>, headers: &HeaderMap) -> Result<(), Refusal> {
     let is_other = |name: &[u8]| !matches!(name, b"" | b"default");
     for (param, header, what) in &SCOPES {
         if params.first(param).is_some_and(is_other)
-            || headers.get(header).is_some_and(|name| is_other(name.as_bytes()))
+            || crate::headers::find(headers, header).is_some_and(|name| is_other(name.as_bytes()))
         {
             return Err(Refusal::bad_request(format!(
                 "Bad request: Invalid query parameter: {param:?} - {what} are a Consul Enterprise feature"
@@ -40,7 +41,7 @@ pub(crate) fn peering(_: Form<'_>) -> Parsing {
     Err(Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, NO_PEERING).into())
 }
 
-/// Parses a request for the mesh's configuration entries. Reads find nothing, and other methods are rejected.
+/// Parses a request for the mesh's configuration entries. Reads return no entries, and other methods are rejected.
 pub(crate) fn mesh_configuration(form: Form<'_>) -> Parsing {
     if form.method != Method::GET {
         return mesh(form);
@@ -53,13 +54,14 @@ pub(crate) fn mesh_configuration(form: Form<'_>) -> Parsing {
     mesh_instances(form)
 }
 
-/// Parses a request for the mesh instances of a service. The request blocks like a request for all instances, and returns an empty list.
+/// Parses a request for the mesh instances of a service. The result is always an empty list, but the request blocks in
+/// the same way as a request for all instances.
 pub(crate) fn mesh_instances(form: Form<'_>) -> Parsing {
     let (name, read) = service_and_options(form)?;
     form.call(Request::Service { name, tag: None, filter: Filter::default(), read }, EMPTY_LIST)
 }
 
-/// Parses the `/v1/health` variant of `mesh_instances`, whose `?filter` has different fields.
+/// Parses the `/v1/health` variant of a `mesh_instances` request. This variant supports different fields in `?filter`.
 pub(crate) fn mesh_health(form: Form<'_>) -> Parsing {
     let (name, read) = service_and_options(form)?;
     form.call(health::Request::Service { name, tag: None, passing: false, filter: Filter::default(), read }, EMPTY_LIST)

@@ -1,4 +1,4 @@
-//! The endpoints, by subject. Each module parses its requests and serializes its responses.
+//! The HTTP endpoints, grouped by subject. Each module parses the requests and serializes the responses for its routes.
 
 pub(crate) mod acl;
 pub(crate) mod agent;

@@ -15,9 +15,9 @@ use crate::types::{AutopilotJson, ClusterHealthJson, RaftConfigurationJson, Raft
 use lictor_core::api::{Read, Response};
 use lictor_core::duration;
 
-/// Raft protocol version in Consul's numbering. In version 3, servers have their own IDs.
+/// The raft protocol version in Consul's numbering. In version 3, servers are identified by ID.
 const RAFT_PROTOCOL: &str = "3";
-/// Name shown for a server whose node is unknown.
+/// The name shown for a server whose node is unknown.
 const UNKNOWN: &str = "(unknown)";
 
 /// Parses a request for the servers that take part in raft.
@@ -111,7 +111,7 @@ pub(crate) fn usage_json(read: &Read<Usage>, target: Target<'_>) -> HttpResponse
     response::read(&read.meta, &json, target)
 }
 
-/// Reads the server to remove. Raft checks whether it exists.
+/// Parses the server to remove from `?address` or `?id`. Raft later checks whether the server exists.
 fn peer(params: &Params<'_>) -> Result<Peer, Refusal> {
     let text = |name| params.first(name).map(|text| String::from_utf8_lossy(text).into_owned());
     match (text("address"), text("id")) {
@@ -122,7 +122,7 @@ fn peer(params: &Params<'_>) -> Result<Peer, Refusal> {
     }
 }
 
-/// Reads the target of a leadership transfer; `None` for any server.
+/// Parses the target of a leadership transfer. `None` means any server.
 fn transfer_target(params: &Params<'_>) -> Result<Option<PeerId>, Refusal> {
     let Some(text) = params.text("id") else { return Ok(None) };
     let id = Uuid::try_parse(&text).map_err(|_| {
@@ -131,35 +131,41 @@ fn transfer_target(params: &Params<'_>) -> Result<Option<PeerId>, Refusal> {
     Ok(Some(PeerId(id)))
 }
 
-/// Decodes autopilot settings from a body. Absent settings have their defaults. Field names are case-insensitive.
+/// Decodes autopilot settings from a request body. Absent settings get their defaults. Field names are
+/// case-insensitive.
 fn settings(body: &[u8]) -> Result<Autopilot, Refusal> {
     let refuse = |why: String| Refusal::new(StatusCode::BAD_REQUEST, format!("Error parsing autopilot config: {why}"));
     let fields: Map<String, Value> = decoded(body).map_err(refuse)?;
     let mut settings = Autopilot::default();
     for (name, value) in fields.iter().filter(|(_, value)| !value.is_null()) {
-        let unfit = |what: &str| refuse(format!("{name} must be {what}, not {value}"));
+        let invalid = |what: &str| refuse(format!("{name} must be {what}, not {value}"));
         match &*name.to_ascii_lowercase() {
             "cleanupdeadservers" => {
-                settings.cleanup_dead_servers = value.as_bool().ok_or_else(|| unfit("true or false"))?;
+                settings.cleanup_dead_servers = value.as_bool().ok_or_else(|| invalid("true or false"))?;
             }
             "lastcontactthreshold" => {
-                settings.last_contact_threshold = span(value).ok_or_else(|| unfit("a duration such as \"200ms\""))?;
+                settings.last_contact_threshold =
+                    parse_duration(value).ok_or_else(|| invalid("a duration such as \"200ms\""))?;
             }
             "maxtrailinglogs" => {
-                settings.max_trailing_logs = value.as_u64().ok_or_else(|| unfit("a non-negative integer"))?;
+                settings.max_trailing_logs = value.as_u64().ok_or_else(|| invalid("a non-negative integer"))?;
             }
             "serverstabilizationtime" => {
-                settings.server_stabilization_time = span(value).ok_or_else(|| unfit("a duration such as \"10s\""))?;
+                settings.server_stabilization_time =
+                    parse_duration(value).ok_or_else(|| invalid("a duration such as \"10s\""))?;
             }
             "minquorum" if *value != 0 => {
-                return Err(unfit("0 (to keep dead servers, set CleanupDeadServers to false)"));
+                return Err(invalid(
+                    "0 (Lictor does not support this setting; to prevent the removal of dead servers, set \
+                     CleanupDeadServers to false)",
+                ));
             }
             // Clients send these Consul Enterprise settings with their default values, so the defaults are accepted.
             "redundancyzonetag" | "upgradeversiontag" if *value != "" => {
-                return Err(unfit("empty (Lictor does not support this feature)"));
+                return Err(invalid("empty (Lictor does not support this feature)"));
             }
             "disableupgrademigration" if *value != false => {
-                return Err(unfit("false (Lictor does not support this feature)"));
+                return Err(invalid("false (Lictor does not support this feature)"));
             }
             _ => {}
         }
@@ -167,8 +173,8 @@ fn settings(body: &[u8]) -> Result<Autopilot, Refusal> {
     Ok(settings)
 }
 
-/// Reads a duration as a string or in nanoseconds.
-fn span(value: &Value) -> Option<Duration> {
+/// Parses a duration from a string or from a number of nanoseconds.
+fn parse_duration(value: &Value) -> Option<Duration> {
     let nanos = match value {
         Value::String(text) => u64::try_from(duration::parse_nanos(text)?).ok()?,
         other => other.as_u64()?,
@@ -176,7 +182,7 @@ fn span(value: &Value) -> Option<Duration> {
     Some(Duration::from_nanos(nanos))
 }
 
-/// Decodes a JSON object. The error gives the reason.
+/// Decodes a JSON object, or returns a message that says why the body is invalid.
 pub(crate) fn decoded(body: &[u8]) -> Result<Map<String, Value>, String> {
     if body.trim_ascii().is_empty() {
         return Err("EOF".to_owned());
@@ -216,7 +222,7 @@ impl From<&Autopilot> for AutopilotJson {
 }
 
 impl<'h> ClusterHealthJson<'h> {
-    /// Converts the health report. `now` is the wall-clock time from which `StableSince` is computed.
+    /// Converts the health report. `now` is the current wall-clock time, which is needed to compute `StableSince`.
     pub(crate) fn new(health: &'h Health, now: SystemTime) -> Self {
         let servers = health.servers.iter().map(|server| ServerHealthJson::new(server, now)).collect();
         Self {
@@ -271,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn each_path_has_its_methods() {
+    fn each_path_allows_only_its_methods() {
         let cases = [
             ("raft/configuration", "GET"),
             ("raft/peer?address=a", "DELETE"),
@@ -290,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_have_their_consistency_and_never_block() {
+    fn reads_honor_the_consistency_mode_and_never_block() {
         let read = ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
         let expected = Request::RaftConfiguration { read };
         assert_eq!(operation("GET operator/raft/configuration?stale&index=5&wait=1m"), Ok(expected));
@@ -298,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_has_one_name() {
+    fn remove_peer_requires_either_address_or_id() {
         let peer = |query: &str| operation(&format!("DELETE operator/raft/peer?{query}"));
         let removed = |peer| Ok(Request::RemovePeer(peer));
         assert_eq!(peer("address=10.0.0.1:8300"), removed(Peer::Address("10.0.0.1:8300".into())));
@@ -356,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_may_have_a_condition() {
+    fn settings_update_supports_cas() {
         let put = |query: &str| operation(&format!("PUT operator/autopilot/configuration?{query}"));
         let set = |cas| Ok(Request::SetAutopilotConfiguration { settings: Autopilot::default(), cas });
         assert_eq!((put(""), put("cas=7")), (set(None), set(Some(Index(7)))));
@@ -369,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_are_shown_as_consul_shows_them() {
+    fn settings_match_consuls_json() {
         assert_eq!(
             text(&AutopilotJson::from(&Autopilot::default())),
             "{\"CleanupDeadServers\":true,\"LastContactThreshold\":\"200ms\",\"MaxTrailingLogs\":250,\"MinQuorum\":0,\
@@ -379,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_are_shown_as_consul_shows_them() {
+    fn servers_match_consuls_json() {
         let id = PeerId(Uuid::from_u128(7));
         let server = RaftServer { id, node: None, address: ([10, 0, 0, 1], 8300).into(), leader: false, voter: true };
         let configuration = RaftConfiguration { servers: vec![server], index: Index(22) };

@@ -44,7 +44,7 @@ pub(crate) fn execute(form: Form<'_>) -> Parsing {
     form.call(request, Shape::Json)
 }
 
-/// Parses a request for the query that a name resolves to.
+/// Parses a request that shows which query a name resolves to.
 pub(crate) fn explain(form: Form<'_>) -> Parsing {
     let read = form.params.read_at_once()?;
     form.call(Request::Explain { name: id(form), agent: String::new(), read }, Shape::Json)
@@ -63,13 +63,14 @@ pub(crate) fn delete(form: Form<'_>) -> Parsing {
     form.call(Request::Delete { id: id(form) }, Shape::Empty)
 }
 
-/// Returns the query's ID or name, which may contain slashes, without the `/execute` or `/explain` suffix.
+/// Returns the query's ID or name from the path, without the `/execute` or `/explain` suffix. A name may contain
+/// slashes.
 fn id(form: Form<'_>) -> String {
     let name = form.name;
     text(name.strip_suffix(b"/execute").or_else(|| name.strip_suffix(b"/explain")).unwrap_or(name))
 }
 
-/// Reads `?limit`. Returns 0, which means no limit, if the parameter is absent or negative.
+/// Parses `?limit`. Returns 0, which means no limit, if the parameter is absent or negative.
 fn limit(params: &Params<'_>) -> Result<usize, Refusal> {
     let Some(text) = params.text("limit") else { return Ok(0) };
     let digits = text.strip_prefix(['+', '-']).unwrap_or(&text);
@@ -126,14 +127,14 @@ fn failover(fields: &Fields<'_>) -> Failover {
     Failover { nearest_n: fields.number("NearestN"), datacenters: fields.texts("Datacenters") }
 }
 
-/// ID of a created query, as JSON.
+/// The JSON form of a newly created query's ID.
 #[derive(Serialize)]
 pub(crate) struct IdJson {
     #[serde(rename = "ID")]
     pub(crate) id: Uuid,
 }
 
-/// Prepared query, as JSON.
+/// The JSON form of a prepared query.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct QueryJson<'q> {
@@ -220,7 +221,7 @@ impl<'q> From<&'q Query> for QueryJson<'q> {
     }
 }
 
-/// Result of an executed query, as JSON.
+/// The JSON form of an executed query's result.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct ExecutedJson<'f> {
@@ -261,7 +262,7 @@ struct ExplainedJson<'q> {
     meta: response::MetaJson,
 }
 
-/// Returns the response with the query that would be executed.
+/// Returns the response to `/explain`, which contains the query that would be executed.
 pub(crate) fn explained(read: &Read<Arc<Query>>, target: Target<'_>) -> HttpResponse {
     let json = ExplainedJson { query: (&*read.value).into(), meta: response::MetaJson::from(&read.meta) };
     let mut response = response::json(&json, target);
@@ -274,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_limit_is_a_number_of_any_sign() {
+    fn limit_accepts_signed_integers() {
         let limit = |query: &str| limit(&Params::parse(query)).map_err(|refusal| refusal.text.into_owned());
         for (query, expected) in [("", 0), ("limit=", 0), ("limit=3", 3), ("limit=%2B3", 3), ("limit=-3", 0)] {
             assert_eq!(limit(query), Ok(expected), "{query}");

@@ -1,11 +1,12 @@
-//! Endpoints that the HTTP server handles itself. This module only checks the method and selects the permission and the format.
+//! Endpoints that the HTTP server handles itself. This module only checks the HTTP method, and selects the required
+//! permission and the response format.
 
 use http::header::ACCEPT;
 use lictor_core::api::acl::Permission;
 
 use crate::form::{Form, Parsed, Parsing, ServerTask};
 
-/// Media types in the `Accept` header that identify a Prometheus scraper.
+/// The media types in the `Accept` header that identify a Prometheus scraper.
 const SCRAPED_TYPES: [&str; 2] = ["application/openmetrics-text", "text/plain;version=0.0.4"];
 
 fn task(form: Form<'_>, permission: Option<Permission>, task: ServerTask) -> Parsing {

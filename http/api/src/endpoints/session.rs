@@ -16,7 +16,8 @@ use crate::response::Refusal;
 use crate::types::borrowed::Text;
 use crate::types::{CreatedSessionJson, SessionCheckJson, SessionJson};
 
-/// Threshold in nanoseconds. As in Consul, a smaller lock delay is interpreted as seconds, whether it is given as a number or a string.
+/// The smallest lock delay that is interpreted as nanoseconds. A smaller value is interpreted as a number of seconds.
+/// As in Consul, this rule applies to both numbers and strings.
 const SECONDS_BELOW: u64 = 1000;
 
 /// Parses a request for a new session.
@@ -52,7 +53,7 @@ fn id(form: Form<'_>) -> Result<String, Refusal> {
     required(form.name, "Missing session")
 }
 
-/// Decodes a new session from a body. An empty body yields the defaults.
+/// Decodes a new session from a request body. An empty body yields the defaults.
 fn new_session(body: &Bytes) -> Result<NewSession, Refusal> {
     if body.is_empty() {
         return Ok(NewSession::default());
@@ -73,8 +74,8 @@ fn new_session(body: &Bytes) -> Result<NewSession, Refusal> {
     Ok(NewSession { ttl: self::ttl(ttl)?, ..new_session })
 }
 
-/// Reads the checks that a session depends on; `None` selects the default check. Later Consul releases list node checks and service checks
-/// separately.
+/// Parses the checks that a session depends on. `None` selects the default check. Later Consul releases list node
+/// checks and service checks separately.
 fn checks(fields: &Fields<'_>) -> (Option<Vec<String>>, Option<CheckLists>) {
     let (mut older, node) = (fields.check_ids("Checks"), fields.check_ids("NodeChecks"));
     let service = fields.objects("ServiceChecks", |check| check.check_id("ID"));
@@ -104,7 +105,7 @@ fn ttl(text: String) -> Result<Ttl, Refusal> {
     }
 }
 
-/// Returns the body for a created session.
+/// Returns the response body for a newly created session.
 pub(crate) fn created(id: SessionId) -> CreatedSessionJson {
     CreatedSessionJson { id: Text(id) }
 }
@@ -156,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn checks_of_nodes_and_services_may_be_named_apart() {
+    fn node_and_service_checks_can_be_listed_separately() {
         for (body, expected) in [
             (r#"{"NodeChecks": ["a"]}"#, &["a"][..]),
             (r#"{"Checks": ["a"], "NodeChecks": ["b"]}"#, &["a", "b"]),

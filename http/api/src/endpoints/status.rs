@@ -22,7 +22,7 @@ pub(crate) fn ask_peers(form: Form<'_>) -> Parsing {
     form.call(Request::Peers, Shape::Json)
 }
 
-/// Returns the leader's address; empty if there is no leader.
+/// Returns the leader's address, or an empty string if there is no leader.
 pub(crate) fn leader(leader: Option<SocketAddr>) -> String {
     leader.map(|address| address.to_string()).unwrap_or_default()
 }
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_leader_is_an_empty_text() {
+    fn missing_leader_is_an_empty_string() {
         assert_eq!(leader(None), "");
         assert_eq!(leader(Some(([10, 1, 10, 12], 8300).into())), "10.1.10.12:8300");
     }

@@ -17,7 +17,8 @@ use crate::go_json;
 use crate::response::{self, HttpResponse, Refusal, Target};
 use crate::types::{EntryJson, NodeJson, TxnErrorJson, TxnOutcomeJson, TxnResultJson};
 
-/// The refusal of a TTL. Ignoring the TTL would store a permanent key.
+/// The error message for a transaction that sets a TTL. Such a transaction is rejected, because ignoring the TTL would
+/// store a permanent key.
 const NO_TTL: &str = "a transaction cannot set the TTL of a key: write the key with PUT /v1/kv/<key>?ttl=<duration>";
 
 /// Parses a transaction.
@@ -57,7 +58,8 @@ fn ops(body: &Value) -> Result<Vec<Op>, String> {
     Ok(ops)
 }
 
-/// Reads an operation. Returns `None` if the object has no known operation type. If it has several, the first in the order below is used.
+/// Parses an operation. Returns `None` if the object has no known operation type. If the object has several types, the
+/// order of precedence is `KV`, `Node`, `Service`, `Check`.
 fn op(fields: &Fields<'_>) -> Option<Op> {
     let on_key = || fields.object("KV", kv_op).map(Op::Kv);
     let on_node = || fields.object("Node", |op| catalog_op(op, Record::Node(node(op).into())));
@@ -110,7 +112,7 @@ fn kv_op(fields: &Fields<'_>) -> KvOp {
     }
 }
 
-/// Decodes the value that an operation stores; empty if absent.
+/// Decodes the value that an operation stores. An absent value is empty.
 fn value_of(op: &Value) -> Result<Bytes, String> {
     let kv = match op {
         Value::Null => return Err("unexpected raw op type: <nil>".to_owned()),
@@ -138,7 +140,7 @@ fn field<'m>(map: &'m Map<String, Value>, name: &str) -> Option<&'m Value> {
     map.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
 }
 
-/// Base64 by Go's rules: padding is required, and trailing bits are ignored.
+/// A base64 engine that follows Go's rules: padding is required, and trailing bits are ignored.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
     GeneralPurposeConfig::new()
@@ -146,7 +148,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
         .with_decode_padding_mode(DecodePaddingMode::RequireCanonical),
 );
 
-/// Decodes base64 and ignores line breaks. The error is the offset that Go reports.
+/// Decodes base64, ignoring line breaks. On failure, returns the offset that Go would report.
 fn decoded(text: &str) -> Result<Bytes, usize> {
     let is_break = |byte: &u8| matches!(byte, b'\r' | b'\n');
     let decoded = if text.bytes().any(|byte| is_break(&byte)) {
@@ -157,23 +159,23 @@ fn decoded(text: &str) -> Result<Bytes, usize> {
     decoded.map(Bytes::from).map_err(|_| fault(text.as_bytes()))
 }
 
-/// Returns the offset at which Go stops decoding.
+/// Returns the offset at which Go's base64 decoder fails on `text`.
 fn fault(text: &[u8]) -> usize {
-    let mut signs = text.iter().enumerate().filter(|(_, byte)| !matches!(byte, b'\r' | b'\n'));
-    // Number of characters already read in the current group of four.
+    let mut chars = text.iter().enumerate().filter(|(_, byte)| !matches!(byte, b'\r' | b'\n'));
+    // The number of characters already read in the current group of four.
     let mut before = 0;
-    while let Some((at, sign)) = signs.next() {
-        match sign {
+    while let Some((at, character)) = chars.next() {
+        match character {
             b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'+' | b'/' => before = (before + 1) % 4,
             b'=' if before >= 2 => {
                 if before == 2 {
-                    match signs.next() {
+                    match chars.next() {
                         None => return text.len(),
                         Some((_, b'=')) => {}
                         Some(_) => return at,
                     }
                 }
-                return signs.next().map_or(text.len(), |(at, _)| at);
+                return chars.next().map_or(text.len(), |(at, _)| at);
             }
             _ => return at,
         }
@@ -245,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn base64_fails_where_go_says() {
+    fn base64_error_offsets_match_go() {
         let cases = [
             ("not base64!", 3),
             ("A", 0),
@@ -297,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_are_decoded_and_others_skipped() {
+    fn operations_are_decoded_and_empty_ones_skipped() {
         let body = json!([{}, {"KV": null}, {"kv": {"verb": "cas", "KEY": "k", "Value": "dg==", "Flags": u64::MAX,
             "index": 7, "Session": "s", "Bogus": 1}}, {"KV": {"Verb": "bogus"}}]);
         let cas = KvOp {
@@ -320,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_the_catalog_are_decoded() {
+    fn catalog_operations_are_decoded() {
         let body = json!([
             {"Node": {"Verb": "cas", "Node": {"Node": "n", "ID": "1", "Meta": {"a": "b"}, "ModifyIndex": 7}}},
             {"service": {"verb": "set", "node": "n", "service": {"id": "w1", "service": "web", "port": 80}}},
@@ -346,12 +348,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_value_comes_through(value: Vec<u8>) {
+        fn base64_round_trips_any_value(value: Vec<u8>) {
             prop_assert_eq!(decoded(&BASE64.encode(&value)), Ok(Bytes::from(value)));
         }
 
         #[test]
-        fn a_fault_lies_within_the_text(text in "[A-D=\\r\\n!]{0,9}") {
+        fn base64_error_offset_is_within_the_input(text in "[A-D=\\r\\n!]{0,9}") {
             if let Err(at) = decoded(&text) {
                 prop_assert!(at <= text.len());
             }

@@ -1,4 +1,4 @@
-//! Access control.
+//! The JSON types of the ACL endpoints.
 
 use super::object::Omit;
 
@@ -7,11 +7,11 @@ object! {
     AclReplication / AclReplicationJson {
         /// Whether replication is configured.
         "Enabled" enabled: bool,
-        /// Whether replication runs.
+        /// Whether replication is running.
         "Running" running: bool,
         /// The primary datacenter.
         "SourceDatacenter" source_datacenter: String,
-        /// What is replicated, such as `tokens`.
+        /// The type of data that is replicated, such as `tokens`.
         "ReplicationType" replication_type: String => &'static str,
         /// The index up to which policies are replicated.
         "ReplicatedIndex" replicated_index: u64,
@@ -19,9 +19,9 @@ object! {
         "ReplicatedRoleIndex" replicated_role_index: u64,
         /// The index up to which tokens are replicated.
         "ReplicatedTokenIndex" replicated_token_index: u64,
-        /// The time of the last successful round.
+        /// The time of the last successful replication round.
         "LastSuccess" last_success: String,
-        /// The time of the last failed round.
+        /// The time of the last failed replication round.
         "LastError" last_error: String,
         /// The reason why the last round failed, if it did.
         "LastErrorMessage" [skip_serializing_if = "Omit::is_empty"] last_error_message: Option<String>,

@@ -1,4 +1,4 @@
-//! The agent, its gossip members and user events.
+//! The JSON types for the agent, gossip members and user events.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,7 +17,7 @@ object! {
         "Config" config: AgentConfig,
         /// The network coordinate.
         "Coord" coordinate: Option<Coordinate>,
-        /// The agent as a member of the LAN pool.
+        /// The agent's own member record in the LAN pool.
         "Member" member: Member,
         /// Statistics, by subsystem and name.
         "Stats" stats: BTreeMap<String, BTreeMap<String, String>>,
@@ -45,9 +45,9 @@ object! {
         "NodeID" node_id: String,
         /// Whether the agent is a server.
         "Server" server: bool,
-        /// The release of Consul whose API the agent serves.
+        /// The version of Consul's API that the agent serves.
         "Version" version: String,
-        /// The datacenter that stores the tokens; empty without ACLs. Consul 1.0 and later omit it.
+        /// The datacenter that stores the tokens. Empty if ACLs are disabled. Consul 1.0 and later omit this field.
         "ACLDatacenter" [skip_serializing_if = "Omit::is_empty"] acl_datacenter: Option<String>,
     }
 }
@@ -71,19 +71,19 @@ object! {
         "Port" port: u16,
         /// The tags, such as `role` and `dc`.
         "Tags" tags: BTreeMap<String, String> => BTreeMap<&'a str, &'a str>,
-        /// Serf's number for the status. See [`Member::status_name`].
+        /// Serf's numeric status code. See [`Member::status_name`].
         "Status" status: u8,
-        /// The oldest memberlist protocol that the member reports.
+        /// The minimum memberlist protocol version that the member reports.
         "ProtocolMin" protocol_min: u8,
-        /// The newest memberlist protocol that the member reports.
+        /// The maximum memberlist protocol version that the member reports.
         "ProtocolMax" protocol_max: u8,
-        /// The memberlist protocol in use.
+        /// The memberlist protocol version in use.
         "ProtocolCur" protocol_cur: u8,
-        /// The oldest Serf protocol that the member reports.
+        /// The minimum Serf protocol version that the member reports.
         "DelegateMin" delegate_min: u8,
-        /// The newest Serf protocol that the member reports.
+        /// The maximum Serf protocol version that the member reports.
         "DelegateMax" delegate_max: u8,
-        /// The Serf protocol in use.
+        /// The Serf protocol version in use.
         "DelegateCur" delegate_cur: u8,
     }
 }
@@ -117,11 +117,12 @@ object! {
         "Name" name: String => &'a str,
         /// The payload.
         "Payload" payload: Bytes => Option<Base64<'a>>,
-        /// A regular expression for the names of the receiving nodes.
+        /// A regular expression that selects the receiving nodes by name.
         "NodeFilter" node_filter: String => &'a str,
-        /// A regular expression for a service that the receiving nodes must have.
+        /// A regular expression that selects the receiving nodes by their services.
         "ServiceFilter" service_filter: String => &'a str,
-        /// A regular expression for a tag of that service.
+        /// A regular expression that selects the receiving nodes by service tag. The tag must belong to a service that
+        /// matches `ServiceFilter`.
         "TagFilter" tag_filter: String => &'a str,
         /// The version of the event format.
         "Version" version: u32,

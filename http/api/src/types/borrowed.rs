@@ -1,21 +1,20 @@
-//! Field types of the borrowed twins. Each one writes its value without allocating.
+//! Field types for the borrowed JSON types. Each one serializes its value without allocating.
 
 use std::fmt::Display;
 
-use base64::display::Base64Display;
-use base64::engine::general_purpose::STANDARD;
 use serde::{Serialize, Serializer};
 
-/// Bytes, written in base64.
+/// A byte string that [`json_writer`](crate::json_writer) writes in base64. Other serializers would write an array of
+/// numbers.
 pub(crate) struct Base64<'a>(pub(crate) &'a [u8]);
 
 impl Serialize for Base64<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(&Base64Display::new(self.0, &STANDARD))
+        serializer.serialize_bytes(self.0)
     }
 }
 
-/// A value, written as the string that it displays.
+/// A value that is serialized as its `Display` string.
 pub(crate) struct Text<T>(pub(crate) T);
 
 impl<T: Display> Serialize for Text<T> {
@@ -24,7 +23,7 @@ impl<T: Display> Serialize for Text<T> {
     }
 }
 
-/// A number, written without a decimal point if it is whole.
+/// A number that is serialized without a decimal point if it is an integer.
 pub(crate) struct Seconds(pub(crate) f64);
 
 impl Serialize for Seconds {

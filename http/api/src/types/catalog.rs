@@ -1,4 +1,4 @@
-//! Nodes, services and checks.
+//! The JSON types for nodes, services and checks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use lictor_core::api::catalog as stored;
 use super::object::Omit;
 
 object! {
-    /// A node of the catalog.
+    /// A node in the catalog.
     Node / NodeJson<'a> {
         /// The UUID. Empty for a node that was registered without one.
         "ID" id: String => &'a str,
@@ -18,7 +18,7 @@ object! {
         "Address" address: String => &'a str,
         /// The datacenter. Empty if it is unknown.
         "Datacenter" [skip_serializing_if = "Omit::is_empty"] datacenter: String => &'a str,
-        /// Further addresses, by names such as `lan` and `wan`.
+        /// Additional addresses, keyed by names such as `lan` and `wan`.
         "TaggedAddresses" tagged_addresses: BTreeMap<String, String> => Option<&'a BTreeMap<String, String>>,
         /// The metadata.
         "Meta" meta: BTreeMap<String, String> => &'a BTreeMap<String, String>,
@@ -32,14 +32,14 @@ object! {
 object! {
     /// The weights of a service instance in DNS answers.
     Weights / WeightsJson {
-        /// The weight while all checks pass.
+        /// The weight while all checks are passing.
         "Passing" passing: i64,
-        /// The weight while a check warns.
+        /// The weight while a check is in the warning state.
         "Warning" warning: i64,
     }
 }
 
-/// A registration without weights gets the agent's defaults.
+/// Unset weights are omitted, so that a registration gets the agent's default weights.
 impl Omit for Weights {
     fn is_empty(&self) -> bool {
         *self == Self::default()
@@ -75,14 +75,14 @@ object! {
         "Meta" meta: BTreeMap<String, String> => &'a BTreeMap<String, String>,
         /// The address. Empty if the instance uses its node's address.
         "Address" address: String => &'a str,
-        /// Further addresses, by names such as `lan` and `wan`.
+        /// Additional addresses, keyed by names such as `lan` and `wan`.
         "TaggedAddresses" [skip_serializing_if = "Omit::is_empty"]
         tagged_addresses: BTreeMap<String, ServiceAddress> => Option<BTreeMap<&'a str, ServiceAddressJson<'a>>>,
         /// The port.
         "Port" port: i64,
         /// The weights in DNS answers.
         "Weights" [skip_serializing_if = "Omit::is_empty"] weights: Weights => WeightsJson,
-        /// Whether the agent accepts changes of the tags through the catalog.
+        /// Whether the agent keeps tag changes that were made directly in the catalog.
         "EnableTagOverride" enable_tag_override: bool,
         /// The index of the write that created the object.
         "CreateIndex" create_index: u64,
@@ -98,9 +98,9 @@ object! {
         "Node" node: String => &'a str,
         /// The ID, which is unique on the node.
         "CheckID" id: String => &'a str,
-        /// A name for display.
+        /// The display name.
         "Name" name: String => &'a str,
-        /// `passing`, `warning` or `critical`.
+        /// The status: `passing`, `warning` or `critical`.
         "Status" status: String => &'a str,
         /// A description for operators.
         "Notes" notes: String => &'a str,
@@ -114,7 +114,7 @@ object! {
         "ServiceTags" service_tags: Vec<String> => &'a [String],
         /// The type, such as `ttl` or `http`.
         "Type" kind: String => &'a str,
-        /// The definition, for a check that an external monitor runs.
+        /// The definition, if an external monitor runs the check.
         "Definition" [skip_serializing_if = "Omit::is_empty"]
         definition: Option<CheckDefinition> => Option<Box<CheckDefinitionJson<'a>>>,
         /// The index of the write that created the object.
@@ -127,7 +127,7 @@ object! {
 object! {
     /// The definition of a check that an external monitor runs. Durations are strings such as `10s`.
     CheckDefinition / CheckDefinitionJson<'a> {
-        /// The time between two runs.
+        /// The interval between runs.
         "Interval" [skip_serializing_if = "Omit::is_empty"] interval: String,
         /// The timeout of one run.
         "Timeout" [skip_serializing_if = "Omit::is_empty"] timeout: String,
@@ -136,9 +136,9 @@ object! {
         deregister_critical_service_after: String,
         /// The URL of an HTTP check.
         "HTTP" [skip_serializing_if = "Omit::is_empty"] http: String => &'a str,
-        /// The name that the certificate must have.
+        /// The server name that the TLS certificate must match.
         "TLSServerName" [skip_serializing_if = "Omit::is_empty"] tls_server_name: String => &'a str,
-        /// Whether any certificate is accepted.
+        /// Whether TLS certificate verification is skipped.
         "TLSSkipVerify" [skip_serializing_if = "Omit::is_empty"] tls_skip_verify: bool,
         /// The headers of the HTTP request.
         "Header" [skip_serializing_if = "Omit::is_empty"]
@@ -167,7 +167,7 @@ object! {
         "Address" address: String => &'a str,
         /// The datacenter. Empty if it is unknown.
         "Datacenter" [skip_serializing_if = "Omit::is_empty"] datacenter: String => &'a str,
-        /// Further addresses of the node.
+        /// Additional addresses of the node.
         "TaggedAddresses" tagged_addresses: BTreeMap<String, String> => Option<&'a BTreeMap<String, String>>,
         /// The metadata of the node.
         "NodeMeta" node_meta: BTreeMap<String, String> => &'a BTreeMap<String, String>,
@@ -179,7 +179,7 @@ object! {
         "ServiceTags" service_tags: Vec<String> => &'a [String],
         /// The address of the instance. Empty if it uses its node's address.
         "ServiceAddress" service_address: String => &'a str,
-        /// Further addresses of the instance.
+        /// Additional addresses of the instance.
         "ServiceTaggedAddresses" [skip_serializing_if = "Omit::is_empty"]
         service_tagged_addresses: BTreeMap<String, ServiceAddress> => Option<BTreeMap<&'a str, ServiceAddressJson<'a>>>,
         /// The port of the instance.
@@ -188,7 +188,7 @@ object! {
         "ServiceWeights" service_weights: Weights => WeightsJson,
         /// The metadata of the instance.
         "ServiceMeta" service_meta: BTreeMap<String, String> => &'a BTreeMap<String, String>,
-        /// Whether the agent accepts changes of the tags through the catalog.
+        /// Whether the agent keeps tag changes that were made directly in the catalog.
         "ServiceEnableTagOverride" service_enable_tag_override: bool,
         /// The index of the write that created the object.
         "CreateIndex" create_index: u64,
@@ -220,15 +220,16 @@ object! {
 }
 
 impl ServiceHealth {
-    /// Returns the host at which the instance is reached: its own address, or else its node's.
+    /// Returns the instance's address, or the node's address if the instance has none.
     #[must_use]
     pub fn host(&self) -> &str {
         if self.service.address.is_empty() { &self.node.address } else { &self.service.address }
     }
 }
 
-/// Stored service instances, which the endpoints write as an object by ID.
+/// Serializes stored service instances as a JSON object keyed by ID.
 pub(crate) struct ServicesByIdJson<'a>(pub(crate) &'a [Arc<stored::Service>]);
 
-/// Stored checks and their service instance, which the endpoints write as a list.
+/// Serializes stored checks as a JSON list. The second field is the service instance that the checks belong to. The
+/// instance supplies `ServiceTags`.
 pub(crate) struct ChecksJson<'a>(pub(crate) &'a [Arc<stored::Check>], pub(crate) Option<&'a stored::Service>);

@@ -9,11 +9,11 @@ use super::object::Omit;
 object! {
     /// The body of `POST /v1/changes`.
     ChangeSelectors {
-        /// Single keys.
+        /// The individual keys to watch.
         "Keys" keys: Vec<String>,
-        /// Key prefixes. The empty prefix selects all keys.
+        /// The key prefixes to watch. The empty prefix selects all keys.
         "Prefixes" prefixes: Vec<String>,
-        /// The names of services.
+        /// The names of the services to watch.
         "Services" services: Vec<String>,
     }
 }
@@ -21,20 +21,21 @@ object! {
 object! {
     /// One event of a change stream.
     ///
-    /// A *unit* takes the client from one state of the store to a later one. It starts with an event of the type `state`, `reset`
-    /// or `change`. While an event has `More`, the unit continues in the next event, which has the type `part`. Apply the events of
-    /// a unit in order, and use the result only after the last one. Discard an incomplete unit if a `reset` arrives or the
-    /// stream ends.
+    /// A *unit* is a sequence of events that moves the client from one state of the store to a later state. A unit
+    /// starts with an event of type `state`, `reset` or `change`. If an event has `More` set, the unit continues in the
+    /// next event, which has type `part`. Apply the events of a unit in order, and use the result only after the unit's
+    /// last event. Discard an incomplete unit if a `reset` arrives or the stream ends.
     ChangeEvent / ChangeEventJson<'a> {
-        /// One of the associated constants, such as [`ChangeEvent::CHANGE`].
+        /// The event type, which is one of the associated constants, such as [`ChangeEvent::CHANGE`].
         "Type" kind: String => &'a str,
-        /// The index of the state that the client holds after this event. Absent if `More` is set, and in errors.
+        /// The store index that the client has reached after this event. Absent in error events and in events that have
+        /// `More` set.
         "Index" [skip_serializing_if = "Omit::is_empty"] index: Option<u64>,
-        /// The value of `?cursor=` that resumes the stream after this event. Present whenever `Index` is.
+        /// The value of `?cursor=` that resumes the stream after this event. Present whenever `Index` is present.
         "Cursor" [skip_serializing_if = "Omit::is_empty"] cursor: Option<String>,
         /// The cause of a reset: `expired`, `restored`, `permissions`, `selectors`, `unknown-index` or `lagging`.
         "Reason" [skip_serializing_if = "Omit::is_empty"] reason: String => &'a str,
-        /// Whether this change may combine several writes, so that the states between them are skipped.
+        /// Whether this change may combine several writes. If so, the states between those writes are skipped.
         "Merged" [skip_serializing_if = "Omit::is_empty"] merged: bool,
         /// Whether the unit continues in the next event.
         "More" [skip_serializing_if = "Omit::is_empty"] more: bool,
@@ -44,36 +45,37 @@ object! {
         "DeletedKeys" [skip_serializing_if = "Vec::is_empty"] deleted_keys: Vec<String> => Vec<Cow<'a, str>>,
         /// The services whose instances changed.
         "Services" [skip_serializing_if = "Vec::is_empty"] services: Vec<ServiceChange> => Vec<ServiceChangeJson<'a>>,
-        /// In a heartbeat, whether the server knows a leader. Without a leader, a stale stream may be behind.
+        /// Whether the server knows a leader. Set only in heartbeats. Without a leader, a stream that uses stale reads
+        /// may lag behind.
         "KnownLeader" [skip_serializing_if = "Omit::is_empty"] known_leader: Option<bool>,
-        /// The message of an error.
+        /// The message of an error event.
         "Error" [skip_serializing_if = "Omit::is_empty"] error: String,
-        /// The HTTP status of an error. Resuming may succeed after 429 and 5xx.
+        /// The HTTP status of an error event. After status 429 or 5xx, resuming the stream may succeed.
         "Status" [skip_serializing_if = "Omit::is_empty"] status: Option<u16>,
     }
 }
 
 impl ChangeEvent {
-    /// The type of the full state at the start of a new stream.
+    /// The event type for the full state at the start of a new stream.
     pub const STATE: &'static str = "state";
-    /// The type of a full state that replaces everything that the client holds.
+    /// The event type for a full state that replaces all of the client's data.
     pub const RESET: &'static str = "reset";
-    /// The type of the changes since the previous unit.
+    /// The event type for the changes since the previous unit.
     pub const CHANGE: &'static str = "change";
-    /// The type of the continuation of a unit.
+    /// The event type that continues a unit.
     pub const PART: &'static str = "part";
-    /// The type of an event that only advances the cursor.
+    /// The event type that only advances the cursor.
     pub const HEARTBEAT: &'static str = "heartbeat";
-    /// The type of the last event of a stream that failed.
+    /// The event type that ends a failed stream.
     pub const ERROR: &'static str = "error";
 }
 
 object! {
-    /// The changes of one service. An instance is identified by the name of its node and its ID.
+    /// The changes to one service. An instance is identified by its node name and its ID.
     ServiceChange / ServiceChangeJson<'a> {
         /// The name of the service, in lowercase.
         "Name" name: String => &'a str,
-        /// Whether `Instances` lists all instances, and so replaces those that the client holds.
+        /// Whether `Instances` is the full list of instances, which replaces the client's list.
         "Complete" [skip_serializing_if = "Omit::is_empty"] complete: bool,
         /// The instances that were added or changed, with their nodes and checks.
         "Instances" [skip_serializing_if = "Vec::is_empty"] instances: Vec<ServiceHealth> => Vec<ServiceHealthJson<'a>>,

@@ -1,4 +1,4 @@
-//! Network coordinates.
+//! The JSON types for network coordinates.
 
 use lictor_core::coordinate::DIMENSIONS;
 

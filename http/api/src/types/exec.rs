@@ -1,17 +1,17 @@
-//! The direct delivery of remote execution output. Consul does not have these objects.
+//! The JSON types for the direct delivery of remote execution output. Consul does not have these objects.
 
 use bytes::Bytes;
 
 use super::borrowed::Base64;
 
 object! {
-    /// The place to which nodes send the output of a job.
+    /// The destination to which nodes send a job's output.
     ExecInbox / ExecInboxJson {
         /// The UUID of the inbox.
         "ID" id: String,
-        /// The UUID of the agent that has the inbox.
+        /// The UUID of the agent that hosts the inbox.
         "Peer" peer: String,
-        /// The address of that agent.
+        /// The address of the agent that hosts the inbox.
         "Address" address: String,
     }
 }
@@ -21,7 +21,7 @@ object! {
     ExecChunk / ExecChunkJson<'a> {
         /// The name of the node.
         "Node" node: String => &'a str,
-        /// The position of the chunk in the node's output.
+        /// The sequence number of the chunk in the node's output.
         "Number" number: u32,
         /// The output.
         "Output" output: Bytes => Base64<'a>,

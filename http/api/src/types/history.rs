@@ -1,4 +1,4 @@
-//! Key history.
+//! The JSON types for key history.
 
 use std::borrow::Cow;
 
@@ -13,17 +13,17 @@ object! {
     HistoryPrefix / HistoryPrefixJson<'a> {
         /// The prefix. Empty for all keys.
         "Prefix" prefix: String => Cow<'a, str>,
-        /// The number of versions that are kept for each key, including the current version.
+        /// The maximum number of versions per key, including the current version.
         "MaxVersions" max_versions: u32,
         /// How long a version is kept after it was replaced, such as `720h0m0s`.
         "MaxAge" max_age: String,
-        /// The largest size of all earlier versions under the prefix.
+        /// The maximum total size of all earlier versions under the prefix, in bytes.
         "MaxBytes" max_bytes: u64,
-        /// The index from which changes are retained.
+        /// The index at which the retained history begins.
         "Since" since: u64,
-        /// The number of keys about which history retains something.
+        /// The number of keys that have retained history.
         "Keys" keys: usize,
-        /// The size that counts towards `MaxBytes`.
+        /// The current size in bytes, which counts towards `MaxBytes`.
         "Bytes" bytes: u64,
     }
 }
@@ -31,7 +31,7 @@ object! {
 object! {
     /// A page of the versions of a key, or of the keys under a prefix.
     KeyHistory / KeyHistoryJson<'a> {
-        /// The prefix with history that contains the keys.
+        /// The prefix that contains the keys and has history enabled.
         "Prefix" prefix: String => Cow<'a, str>,
         /// The oldest index at which all requested keys can be read.
         "Since" since: u64,
@@ -49,9 +49,10 @@ object! {
         "Key" key: String => Cow<'a, str>,
         /// The index of the change that produced the version.
         "Index" index: u64,
-        /// The time of that change in RFC 3339. Absent if the change precedes the retained history.
+        /// The time of the change, in RFC 3339 format. Absent if the change precedes the retained history.
         "Time" [skip_serializing_if = "Omit::is_empty"] time: Option<String>,
-        /// The accessor of the writer's token. Absent without `acl:read`, and if no known token made the change.
+        /// The accessor ID of the token that made the change. Absent if the caller lacks `acl:read`, or if the token is
+        /// not known.
         "AccessorID" [skip_serializing_if = "Omit::is_empty"] accessor_id: Option<String> => Option<Text<Uuid>>,
         /// The entry, or `None` if the change deleted the key.
         "Entry" entry: Option<Entry> => Option<EntryJson<'a>>,
@@ -63,7 +64,8 @@ object! {
     KeyDiff / KeyDiffJson<'a> {
         /// The index of the first state.
         "From" from: u64,
-        /// The index of the second state. Without `?to`, it is the current index, and a rollback can use it as `?cas`.
+        /// The index of the second state. If `?to` was absent, this is the current index, which a rollback can use as
+        /// `?cas`.
         "To" to: u64,
         /// The keys whose existence, value or flags differ, in byte order.
         "Differences" differences: Vec<KeyDifference> => Vec<KeyDifferenceJson<'a>>,
@@ -73,7 +75,7 @@ object! {
 }
 
 object! {
-    /// The two states of a key that differ.
+    /// A key that differs between two indexes, with its entry at each index.
     KeyDifference / KeyDifferenceJson<'a> {
         /// The key.
         "Key" key: String => Cow<'a, str>,
@@ -88,7 +90,7 @@ object! {
     /// The outcome of a rollback.
     #[must_use = "check the outcome, because the condition of the rollback may have failed"]
     RollbackOutcome / RollbackOutcomeJson<'a> {
-        /// Whether the condition held. Otherwise nothing was changed.
+        /// Whether the rollback was applied. If its condition failed, nothing was changed.
         "Applied" applied: bool,
         /// The index of the rollback.
         "Index" index: u64,

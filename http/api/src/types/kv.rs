@@ -1,4 +1,4 @@
-//! Keys, sessions and transactions.
+//! The JSON types for keys, sessions and transactions.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -12,10 +12,11 @@ use super::borrowed::{Base64, Text};
 use super::catalog::{Check, CheckJson, Node, NodeJson, Service, ServiceJson};
 use super::object::Omit;
 
-/// Header of a page that is not the last one: the percent-encoded value of `?after` for the next page.
+/// The response header that holds the `?after` value for the next page. The value is percent-encoded. The header is
+/// absent on the last page.
 pub const NEXT_AFTER: HeaderName = HeaderName::from_static("x-lictor-next-after");
 
-/// Header of a page: the index of the state from which the page was read.
+/// The response header that holds the store's index at the time the page was read.
 pub const STORE_INDEX: HeaderName = HeaderName::from_static("x-lictor-store-index");
 
 object! {
@@ -59,11 +60,11 @@ pub struct EntryWithTtl {
     /// The entry.
     #[serde(flatten)]
     pub entry: Entry,
-    /// The TTL that the key's last write gave, such as `1m30s`. `None` if the key does not expire.
+    /// The TTL from the key's last write, such as `1m30s`. `None` if the key does not expire.
     #[serde(rename = "TTL", default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<String>,
-    /// The earliest time at which the key expires, in RFC 3339 format, by the wall clock of the leader that accepted the write. The
-    /// deletion normally follows 5 % of the TTL later.
+    /// The earliest time at which the key can expire, in RFC 3339 format. The leader that accepted the write computed
+    /// this time from its wall clock. The key is normally deleted later than this time, by 5% of the TTL.
     #[serde(rename = "ExpiresAfter", default, skip_serializing_if = "Option::is_none")]
     pub expires_after: Option<String>,
 }
@@ -76,7 +77,7 @@ impl From<Entry> for EntryWithTtl {
 }
 
 object! {
-    /// The response to the creation of a session.
+    /// The response to a request that creates a session.
     CreatedSession / CreatedSessionJson {
         /// The ID of the new session.
         "ID" id: String => Text<SessionId>,
@@ -88,17 +89,17 @@ object! {
     Session / SessionJson<'a> {
         /// The ID.
         "ID" id: String => Text<SessionId>,
-        /// A name for display.
+        /// The display name.
         "Name" name: String => &'a str,
         /// The node that the session belongs to.
         "Node" node: String => &'a str,
-        /// The checks whose failure ends the session.
+        /// The checks that the session depends on. The session ends if one of them fails.
         "Checks" checks: Vec<String> => &'a [String],
-        /// The node checks whose failure ends the session.
+        /// The node checks that the session depends on. The session ends if one of them fails.
         "NodeChecks" node_checks: Vec<String> => &'a [String],
-        /// The service checks whose failure ends the session.
+        /// The service checks that the session depends on. The session ends if one of them fails.
         "ServiceChecks" service_checks: Vec<SessionCheck> => Option<Vec<SessionCheckJson<'a>>>,
-        /// How long the session's locks cannot be acquired after it ends.
+        /// The lock delay. After the session ends, its locks cannot be acquired for this long.
         "LockDelay" lock_delay: Duration => u64,
         /// What happens to locked keys when the session ends: `release` or `delete`.
         "Behavior" behavior: String => Text<Behavior>,
@@ -129,15 +130,16 @@ object! {
         "Errors" errors: Vec<TxnError> => Option<Vec<TxnErrorJson<'a>>>,
         /// The index at which a read-only transaction was evaluated.
         "Index" [skip_serializing_if = "Omit::is_empty"] index: Option<u64>,
-        /// The nanoseconds since the server heard from the leader, for a read-only transaction.
+        /// The time in nanoseconds since the server's last contact with the leader. Set only for read-only
+        /// transactions.
         "LastContact" [skip_serializing_if = "Omit::is_empty"] last_contact: Option<u64>,
-        /// Whether the server knew a leader, for a read-only transaction.
+        /// Whether the server knew a leader. Set only for read-only transactions.
         "KnownLeader" [skip_serializing_if = "Omit::is_empty"] known_leader: Option<bool>,
     }
 }
 
 impl TxnOutcome {
-    /// Returns whether all operations were applied. Otherwise none was.
+    /// Returns whether the transaction was committed. If not, none of its operations were applied.
     #[must_use]
     pub fn is_committed(&self) -> bool {
         self.errors.is_empty()
@@ -168,7 +170,7 @@ object! {
     TxnError / TxnErrorJson<'a> {
         /// The position of the operation, starting at 0.
         "OpIndex" op_index: usize,
-        /// The reason.
+        /// The error message.
         "What" what: String => &'a str,
     }
 }

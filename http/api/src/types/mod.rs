@@ -1,10 +1,10 @@
 //! The JSON objects of the HTTP API, shared by the server and the client library.
 //!
-//! Each object is declared once, which generates two types:
+//! Each object is declared once, and the declaration generates two types:
 //!
 //! - An owned type such as [`Entry`], for clients. It treats a missing or `null` field as the field's default value and
-//!   ignores unknown fields, so it reads the responses of every release of Lictor and Consul.
-//! - A borrowed twin such as `EntryJson`, for the server. It can only be serialized and points into the agent's reply,
+//!   ignores unknown fields, so it can deserialize the responses of every Lictor and Consul release.
+//! - A borrowed type such as `EntryJson`, for the server. It can only be serialized. It borrows from the agent's reply,
 //!   so a response with thousands of objects copies none of them.
 //!
 //! Fields are declared in the order in which Consul writes them.

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::borrowed::Base64;
+use super::borrowed::Text;
 
-/// Declares an owned type and, after a slash, its borrowed twin.
+/// Declares an owned type and, after a slash, its borrowed counterpart.
 ///
 /// A field is written as `"JsonName" name: Owned => Borrowed`. Without the arrow, both types use `Owned`. Serde options
 /// in brackets after the JSON name apply to both types.
@@ -52,7 +52,7 @@ macro_rules! object {
     };
 }
 
-/// Expands to the last of one or two types.
+/// Expands to the second type if two types are given, and otherwise to the only type.
 macro_rules! last_type {
     ($only:ty) => {
         $only
@@ -79,10 +79,10 @@ macro_rules! plain_field {
 
 /// The JSON encoding of a field of an owned type.
 pub(super) trait Field: Sized {
-    /// Reads the field. `null` yields the default value.
+    /// Deserializes the field. `null` yields the default value.
     fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error>;
 
-    /// Writes the field.
+    /// Serializes the field.
     fn write<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error>;
 }
 
@@ -99,18 +99,19 @@ plain_field!(Option<T> where T);
 plain_field!(Vec<T> where T);
 plain_field!(BTreeMap<String, T> where T);
 
-/// Bytes are base64, or `null` if there are none.
+/// Bytes are encoded as base64, or as `null` if empty.
 impl Field for Bytes {
     fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         STANDARD.decode(String::read(deserializer)?).map(Self::from).map_err(D::Error::custom)
     }
 
     fn write<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        (!self.is_empty()).then(|| Base64(self)).serialize(serializer)
+        let text = || Text(base64::display::Base64Display::new(self, &base64::engine::general_purpose::STANDARD));
+        (!self.is_empty()).then(text).serialize(serializer)
     }
 }
 
-/// A duration is a number of nanoseconds. A negative number yields zero.
+/// A duration is encoded as a number of nanoseconds. A negative number yields zero.
 impl Field for Duration {
     fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let nanos = Option::<i64>::deserialize(deserializer)?.unwrap_or(0);
@@ -122,9 +123,9 @@ impl Field for Duration {
     }
 }
 
-/// A value that Go's `omitempty` can leave out.
+/// A value that is omitted from JSON when it is empty, as with Go's `omitempty`.
 pub(super) trait Omit {
-    /// Returns whether the value is left out.
+    /// Returns whether the value should be omitted.
     fn is_empty(&self) -> bool;
 }
 

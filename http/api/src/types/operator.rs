@@ -1,4 +1,4 @@
-//! Raft, autopilot and the gossip keyring.
+//! The JSON types for raft, autopilot and the gossip keyring.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -31,7 +31,7 @@ object! {
         "Leader" leader: bool,
         /// The Raft protocol version, in Consul's numbering.
         "ProtocolVersion" protocol_version: String => &'a str,
-        /// Whether the peer votes.
+        /// Whether the peer is a voter.
         "Voter" voter: bool,
     }
 }
@@ -41,19 +41,19 @@ object! {
     Autopilot / AutopilotJson {
         /// Whether failed servers are removed.
         "CleanupDeadServers" cleanup_dead_servers: bool,
-        /// How long a healthy server may go without contact to the leader.
+        /// How long a server may be out of contact with the leader and still count as healthy.
         "LastContactThreshold" last_contact_threshold: String,
-        /// How many log entries a healthy server may lag behind.
+        /// The maximum lag of a healthy server, in log entries.
         "MaxTrailingLogs" max_trailing_logs: u64,
-        /// The number of servers below which none is removed.
+        /// The minimum number of servers. Autopilot does not remove a failed server if fewer servers would remain.
         "MinQuorum" min_quorum: u64,
-        /// How long a new server must be healthy before it votes.
+        /// How long a new server must be healthy before it becomes a voter.
         "ServerStabilizationTime" server_stabilization_time: String,
-        /// A setting of Consul Enterprise.
+        /// A Consul Enterprise setting. Always empty in Lictor.
         "RedundancyZoneTag" redundancy_zone_tag: String => &'static str,
-        /// A setting of Consul Enterprise.
+        /// A Consul Enterprise setting. Always `false` in Lictor.
         "DisableUpgradeMigration" disable_upgrade_migration: bool,
-        /// A setting of Consul Enterprise.
+        /// A Consul Enterprise setting. Always empty in Lictor.
         "UpgradeVersionTag" upgrade_version_tag: String => &'static str,
         /// The index of the write that created the object.
         "CreateIndex" create_index: u64,
@@ -63,7 +63,7 @@ object! {
 }
 
 object! {
-    /// The health of the servers, from the leader's view.
+    /// The health of the servers, as seen by the leader.
     ClusterHealth / ClusterHealthJson<'a> {
         /// Whether all servers are healthy.
         "Healthy" healthy: bool,
@@ -71,9 +71,9 @@ object! {
         "FailureTolerance" failure_tolerance: usize,
         /// The servers.
         "Servers" servers: Vec<ServerHealth> => Vec<ServerHealthJson<'a>>,
-        /// The state of writes, unless they work. Consul omits it.
+        /// The state of writes. Absent if writes work normally. Consul does not have this field.
         "Writes" [skip_serializing_if = "Omit::is_empty"] writes: Option<Writes>,
-        /// The reason why writes fail. Consul omits it.
+        /// The reason why writes fail. Consul does not have this field.
         "WriteFailure" [skip_serializing_if = "Omit::is_empty"] write_failure: Option<String>,
     }
 }
@@ -89,7 +89,7 @@ object! {
         "Address" address: String => SocketAddr,
         /// The gossip status, such as `alive`.
         "SerfStatus" serf_status: String => &'a str,
-        /// The release. Always empty in Lictor.
+        /// The server's version. Always empty in Lictor.
         "Version" version: String => &'a str,
         /// Whether the server is the leader.
         "Leader" leader: bool,
@@ -101,11 +101,11 @@ object! {
         "LastIndex" last_index: u64,
         /// Whether the server is healthy.
         "Healthy" healthy: bool,
-        /// Whether the server votes.
+        /// Whether the server is a voter.
         "Voter" voter: bool,
         /// The time at which `healthy` last changed, in RFC 3339 format.
         "StableSince" stable_since: String,
-        /// The reason why the server is unhealthy. Consul omits it.
+        /// The reason why the server is unhealthy. Consul does not have this field.
         "Problem" [skip_serializing_if = "Omit::is_empty"] problem: Option<String>,
     }
 }
@@ -117,7 +117,7 @@ object! {
         "WAN" wan: bool,
         /// The datacenter.
         "Datacenter" datacenter: String => &'a str,
-        /// The errors of nodes that did not report their keys, by node.
+        /// The errors of the nodes that did not report their keys. The map is indexed by node name.
         "Messages" [skip_serializing_if = "Omit::is_empty"]
         messages: BTreeMap<String, String> => &'a BTreeMap<String, String>,
         /// The number of nodes that have each key.

@@ -1,4 +1,4 @@
-//! One connection of a change stream: the request, and the events in its response.
+//! A single connection of a change stream. Sends the request and splits the response into events for `ChangeStream`.
 
 use std::time::Duration;
 
@@ -13,47 +13,59 @@ use crate::error::{Error, Result};
 use crate::query::Consistency;
 use crate::transport::{Body, TransportError};
 
-/// The largest size of the selectors that is sent in the URL. More selectors go into the body of a POST.
+/// The size limit for selectors in the URL, in bytes. If the selectors together are larger, they are sent in the body
+/// of a POST.
 const MAX_QUERY_BYTES: usize = 2 << 10;
-/// The limit for the body of an error response.
+/// The size limit for the body of an error response.
 const MAX_ERROR_BYTES: usize = 1 << 20;
-/// The silence, beyond three heartbeat intervals, after which a connection counts as dead.
+/// The grace period for a silent connection. A connection counts as dead after three heartbeat intervals plus this
+/// period.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// An open stream.
+/// An open connection to `/v1/changes`.
 #[derive(Debug)]
 pub(super) struct Connection {
     client: Client,
     body: Body,
-    /// The received bytes that have not been returned as events.
+    /// The received bytes that have not yet been returned as events.
     buffer: BytesMut,
-    /// The length of the start of `buffer` that is known to have no line feed.
+    /// The number of bytes at the start of `buffer` that have already been scanned. They contain no line feed.
     scanned: usize,
-    /// The bytes received since the last complete unit.
-    unit_bytes: usize,
+    /// The size of the incomplete update so far, in bytes, summed over its events.
+    partial_bytes: usize,
     max_silence: Duration,
-    /// The start of the current wait for a chunk. It outlives a dropped future, so that cancellation cannot hide a silence.
+    /// The time at which the connection started waiting for the next chunk. Storing the time here ensures that dropping
+    /// the future does not reset the timeout.
     waiting_since: Option<Duration>,
 }
 
 impl Connection {
-    /// Opens a stream at the agent of `client`. Fails if the agent refuses the request or has no change streams.
+    /// Opens a stream on the agent of `client`. Fails if the agent rejects the request or does not support change
+    /// streams.
     pub(super) async fn open(client: Client, subscription: &Subscription, cursor: Option<&str>) -> Result<Self> {
         let max_silence = subscription.heartbeat.saturating_mul(3).saturating_add(GRACE);
         let body = client.timeout(max_silence, response_body(request(&client, subscription, cursor))).await;
         let body = body.ok_or(Error::Timeout(max_silence))??;
-        Ok(Self { client, body, buffer: BytesMut::new(), scanned: 0, unit_bytes: 0, max_silence, waiting_since: None })
+        Ok(Self {
+            client,
+            body,
+            buffer: BytesMut::new(),
+            scanned: 0,
+            partial_bytes: 0,
+            max_silence,
+            waiting_since: None,
+        })
     }
 
-    /// Returns the next event. The end of the response is an error, because a stream has no regular end.
+    /// Returns the next event. The end of the response is an error, because a stream never ends normally.
     pub(super) async fn next_event(&mut self) -> Result<ChangeEvent> {
         loop {
             let end = self.buffer[self.scanned..].iter().position(|byte| *byte == b'\n');
             let length = end.map_or(self.buffer.len(), |end| self.scanned + end + 1);
             let limit = self.client.max_response_bytes();
-            if self.unit_bytes.saturating_add(length) > limit {
+            if self.partial_bytes.saturating_add(length) > limit {
                 return Err(Error::Decode(format!(
-                    "an update of the change stream is larger than the limit of {limit} bytes: select less data, or \
+                    "an update from the change stream is larger than the limit of {limit} bytes: select less data, or \
                      raise the limit with Client::with_max_response_bytes"
                 )));
             }
@@ -64,7 +76,7 @@ impl Connection {
             }
             self.scanned = 0;
             let event: ChangeEvent = decode(&self.buffer.split_to(length))?;
-            self.unit_bytes = if event.more { self.unit_bytes + length } else { 0 };
+            self.partial_bytes = if event.more { self.partial_bytes + length } else { 0 };
             return Ok(event);
         }
     }
@@ -86,7 +98,7 @@ fn request(client: &Client, subscription: &Subscription, cursor: Option<&str>) -
     let selectors = &subscription.selectors;
     let params = [("key", &selectors.keys), ("prefix", &selectors.prefixes), ("service", &selectors.services)];
     let params = params.into_iter().flat_map(|(name, values)| values.iter().map(move |value| (name, value)));
-    // A GET also passes proxies and agents that restrict writes.
+    // Prefer GET, because some proxies and agents restrict write requests.
     let request = if params.clone().map(|(name, value)| name.len() + value.len()).sum::<usize>() <= MAX_QUERY_BYTES {
         params.fold(client.request(Method::GET, "changes"), |request, (name, value)| request.param(name, value))
     } else {
@@ -109,8 +121,8 @@ async fn response_body(request: Request) -> Result<Body> {
     match head.status {
         StatusCode::OK if is_stream => Ok(body),
         StatusCode::OK | StatusCode::NOT_FOUND => Err(Error::Unsupported(
-            "the agent has no change streams (/v1/changes), so it runs Consul or an older Lictor: upgrade the agent, or \
-             use a watch with blocking queries"
+            "the agent does not support change streams (/v1/changes), because it runs Consul or an older release of \
+             Lictor: upgrade the agent, or use a watch with blocking queries"
                 .to_owned(),
         )),
         status => {

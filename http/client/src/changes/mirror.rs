@@ -12,14 +12,15 @@ use crate::error::Result;
 
 /// A copy of the selected keys and services. See [`Subscription::mirror`](super::Subscription::mirror).
 ///
-/// The copy changes only in [`next`](Self::next). After the first update, it is always a state that the store had, as far
-/// as the token may read it. The copy keeps that state while no agent is reachable.
+/// The copy changes only in [`next`](Self::next). After the first update, the copy always equals a past state of the
+/// store, but contains only the data that the token may read. While no agent is reachable, the copy keeps its last
+/// state.
 #[derive(Debug)]
 #[must_use = "a mirror is empty until `next` is awaited"]
 pub struct Mirror {
     stream: ChangeStream,
     keys: BTreeMap<String, Entry>,
-    /// The instances by the lowercase name of their service.
+    /// The service instances, keyed by lowercase service name.
     services: BTreeMap<String, BTreeMap<InstanceId, ServiceHealth>>,
 }
 
@@ -28,20 +29,20 @@ impl Mirror {
         Self { stream, keys: BTreeMap::new(), services: BTreeMap::new() }
     }
 
-    /// Waits for the next update, applies it and returns it. Errors and cancellation are as in [`ChangeStream::next`].
+    /// Waits for the next update, applies it and returns it. See [`ChangeStream::next`] for errors and cancel safety.
     pub async fn next(&mut self) -> Result<Update> {
         let update = self.stream.next().await?;
         self.apply(&update);
         Ok(update)
     }
 
-    /// Returns an index at which the store had this state, or `None` before the first update.
+    /// Returns the store index that this copy corresponds to, or `None` before the first update.
     #[must_use]
     pub const fn index(&self) -> Option<u64> {
         self.stream.index()
     }
 
-    /// Returns the backoff that follows the last failure.
+    /// Returns the delay before the next retry.
     #[must_use]
     pub fn retry_delay(&self) -> Duration {
         self.stream.retry_delay()
@@ -64,7 +65,7 @@ impl Mirror {
         self.services.keys().map(String::as_str)
     }
 
-    /// Returns the instances of a service, sorted by node and ID. Letter case does not matter in `service`.
+    /// Returns the instances of a service, sorted by node and ID. `service` is case-insensitive.
     pub fn instances<'a>(&'a self, service: &str) -> impl Iterator<Item = &'a ServiceHealth> + use<'a> {
         self.services.get(&service.to_lowercase()).into_iter().flat_map(BTreeMap::values)
     }

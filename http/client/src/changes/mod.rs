@@ -1,4 +1,4 @@
-//! Change streams: many keys, prefixes and services on one connection, with only the changes on the wire.
+//! Change streams, which follow many keys, prefixes and services on one connection and transfer only the changes.
 //!
 //! ```no_run
 //! # async fn example(client: lictor_client::Client) -> lictor_client::Result<()> {
@@ -38,7 +38,7 @@ const HEARTBEAT: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 #[must_use = "a subscription does nothing until it becomes a stream or a mirror"]
 pub struct Subscription {
-    /// The agents, which are tried in turn. The list is never empty.
+    /// The agents, which are tried in round-robin order. The list is never empty.
     agents: Vec<Client>,
     selectors: ChangeSelectors,
     consistency: Consistency,
@@ -76,19 +76,19 @@ impl Subscription {
         self
     }
 
-    /// Sets the consistency. With [`Consistency::Stale`], any server may serve the stream.
+    /// Sets the consistency mode. With [`Consistency::Stale`], any server may serve the stream.
     pub fn consistency(self, consistency: Consistency) -> Self {
         Self { consistency, ..self }
     }
 
-    /// Sets the interval of heartbeats, from 100 ms to 1 minute. The default is 10 seconds.
+    /// Sets the heartbeat interval, from 100 ms to 1 minute. The default is 10 seconds.
     ///
-    /// The stream reconnects after a silence of three intervals plus 10 seconds.
+    /// The stream reconnects if it receives nothing for three intervals plus 10 seconds.
     pub fn heartbeat(self, interval: Duration) -> Self {
         Self { heartbeat: interval, ..self }
     }
 
-    /// Adds another agent. After each failure, the stream resumes at the next agent.
+    /// Adds a fallback agent. After each failure, the stream resumes on the next agent.
     ///
     /// `client` should have the same token and datacenter as the first client.
     pub fn or_agent(mut self, client: Client) -> Self {
@@ -106,7 +106,7 @@ impl Subscription {
         ChangeStream::new(self, Some(cursor.into()))
     }
 
-    /// Returns a local copy of the selected data that follows the stream.
+    /// Returns a local copy of the selected data, which the stream keeps up to date.
     pub fn mirror(self) -> Mirror {
         Mirror::new(self.stream())
     }

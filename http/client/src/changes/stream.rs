@@ -1,4 +1,4 @@
-//! A change stream that outlives its connections.
+//! A change stream that reconnects after failures and resumes from its cursor.
 
 use std::time::Duration;
 
@@ -7,12 +7,12 @@ use lictor_api::types::ChangeEvent;
 
 use super::Subscription;
 use super::connection::Connection;
-use super::update::{Unit, Update, UpdateKind};
+use super::update::{PartialUpdate, Update, UpdateKind};
 use crate::error::{Error, Result};
 
-/// The delay after the first failure. It doubles with each consecutive failure.
+/// The retry delay after the first failure. The delay doubles with each consecutive failure.
 const FIRST_DELAY: Duration = Duration::from_millis(100);
-/// The longest delay after a failure.
+/// The maximum retry delay.
 const MAX_DELAY: Duration = Duration::from_secs(10);
 
 /// A sequence of [`Update`]s that resumes after any failure. See [`Subscription::stream`].
@@ -20,23 +20,24 @@ const MAX_DELAY: Duration = Duration::from_secs(10);
 #[must_use = "a stream does nothing until `next` is awaited"]
 pub struct ChangeStream {
     subscription: Subscription,
-    /// The position in `subscription.agents` of the current agent.
+    /// The index of the current agent in `subscription.agents`.
     agent: usize,
     connection: Option<Connection>,
-    /// The events of an incomplete update.
-    unit: Option<Unit>,
+    /// The update that is being assembled, if its last event has not arrived yet.
+    partial: Option<PartialUpdate>,
     cursor: Option<String>,
     index: Option<u64>,
     /// The number of consecutive failures.
     failures: u32,
-    /// The earliest time of the next connection, on the clock of the current agent's client.
+    /// The earliest time of the next connection attempt. The time is measured on the clock of the current agent's
+    /// `Client`.
     resume_at: Duration,
 }
 
 impl ChangeStream {
     pub(super) const fn new(subscription: Subscription, cursor: Option<String>) -> Self {
         let resume_at = Duration::ZERO;
-        Self { subscription, agent: 0, connection: None, unit: None, cursor, index: None, failures: 0, resume_at }
+        Self { subscription, agent: 0, connection: None, partial: None, cursor, index: None, failures: 0, resume_at }
     }
 
     /// Returns the position after the last update or heartbeat, for [`Subscription::resume`].
@@ -51,21 +52,21 @@ impl ChangeStream {
         self.index
     }
 
-    /// Returns the backoff that follows the last failure: 100 ms, 200 ms, 400 ms and so on, up to 10 seconds.
+    /// Returns the delay before the next retry: 100 ms, 200 ms, 400 ms and so on, up to 10 seconds.
     #[must_use]
     pub fn retry_delay(&self) -> Duration {
         let Some(doublings) = self.failures.checked_sub(1) else { return Duration::ZERO };
         FIRST_DELAY.saturating_mul(2_u32.saturating_pow(doublings)).min(MAX_DELAY)
     }
 
-    /// Waits for the next update. Dropping the future loses no update.
+    /// Waits for the next update. This method is cancel safe, so no update is lost if the future is dropped.
     ///
-    /// After an error the stream remains usable: the next call waits for [`retry_delay`](Self::retry_delay) and resumes at the
-    /// next agent. [`Error::is_transient`] returns whether that is likely to help.
+    /// The stream remains usable after an error: the next call waits for [`retry_delay`](Self::retry_delay) and resumes
+    /// on the next agent. [`Error::is_transient`] returns whether a retry is likely to help.
     pub async fn next(&mut self) -> Result<Update> {
         let update = self.receive().await;
         if update.is_err() {
-            (self.connection, self.unit) = (None, None);
+            (self.connection, self.partial) = (None, None);
             self.failures = self.failures.saturating_add(1);
             self.agent = (self.agent + 1) % self.subscription.agents.len();
             self.resume_at = self.subscription.agents[self.agent].now() + self.retry_delay();
@@ -91,36 +92,36 @@ impl ChangeStream {
         }
     }
 
-    /// Returns the update that an event completes, if any.
+    /// Handles an event. Returns the finished update if the event is the last one of an update.
     fn handle(&mut self, mut event: ChangeEvent) -> Result<Option<Update>> {
-        let mut unit = match (event.kind.as_str(), self.unit.take()) {
-            (ChangeEvent::STATE, _) => Unit::new(UpdateKind::State),
-            (ChangeEvent::RESET, _) => Unit::new(UpdateKind::Reset { reason: event.reason.clone() }),
-            (ChangeEvent::CHANGE, None) if self.cursor.is_some() => Unit::new(UpdateKind::Change),
-            (ChangeEvent::PART, Some(unit)) => unit,
-            (ChangeEvent::HEARTBEAT, unit) => {
-                if unit.is_none() && self.cursor.is_some() && event.cursor.is_some() {
+        let mut partial = match (event.kind.as_str(), self.partial.take()) {
+            (ChangeEvent::STATE, _) => PartialUpdate::new(UpdateKind::State),
+            (ChangeEvent::RESET, _) => PartialUpdate::new(UpdateKind::Reset { reason: event.reason.clone() }),
+            (ChangeEvent::CHANGE, None) if self.cursor.is_some() => PartialUpdate::new(UpdateKind::Change),
+            (ChangeEvent::PART, Some(partial)) => partial,
+            (ChangeEvent::HEARTBEAT, partial) => {
+                if partial.is_none() && self.cursor.is_some() && event.cursor.is_some() {
                     (self.index, self.cursor, self.failures) = (event.index, event.cursor, 0);
                 }
-                self.unit = unit;
+                self.partial = partial;
                 return Ok(None);
             }
             (ChangeEvent::ERROR, _) => {
                 let status = event.status.and_then(|status| StatusCode::from_u16(status).ok());
                 return Err(Error::Status { status: status.unwrap_or(StatusCode::BAD_GATEWAY), text: event.error });
             }
-            // Skipping the event could leave a gap.
+            // Skipping an unexpected event could lose changes.
             (kind, _) => return Err(Error::Decode(format!("the change stream has an unexpected {kind:?} event"))),
         };
         let (has_more, position) = (event.more, event.index.zip(event.cursor.take()));
-        unit.add(event);
+        partial.add(event);
         if has_more {
-            self.unit = Some(unit);
+            self.partial = Some(partial);
             return Ok(None);
         }
-        let missing = || Error::Decode("an update of the change stream has no index or cursor".to_owned());
+        let missing = || Error::Decode("an update from the change stream is missing its index or cursor".to_owned());
         let (index, cursor) = position.ok_or_else(missing)?;
         (self.index, self.cursor, self.failures) = (Some(index), Some(cursor.clone()), 0);
-        Ok(Some(unit.finish(index, cursor)))
+        Ok(Some(partial.finish(index, cursor)))
     }
 }

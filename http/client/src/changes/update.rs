@@ -1,10 +1,10 @@
-//! Updates, and their assembly from the events of a stream.
+//! The `Update` type, and the code that assembles an update from the events of a stream.
 
 use std::collections::BTreeMap;
 
 use lictor_api::types::{ChangeEvent, Entry, RemovedInstance, ServiceChange, ServiceHealth};
 
-/// A step from one state of the store to a later one. An update never contains only a part of a transaction.
+/// A transition from one state of the store to a later state. An update never contains a partial transaction.
 ///
 /// Each key and each instance appears at most once, so the order in which you apply them does not matter.
 #[derive(Clone, Debug, PartialEq)]
@@ -16,7 +16,7 @@ pub struct Update {
     pub index: u64,
     /// The position after the update, for [`Subscription::resume`](super::Subscription::resume).
     pub cursor: String,
-    /// Whether a change may combine several writes, so that the states between them are skipped.
+    /// Whether this update may combine several writes, skipping the intermediate states.
     pub merged: bool,
     /// The keys that were created or changed, sorted by key.
     pub keys: Vec<Entry>,
@@ -26,7 +26,7 @@ pub struct Update {
     pub services: Vec<ServiceChange>,
 }
 
-/// The relation of an [`Update`] to the previous state.
+/// How an [`Update`] relates to the previous state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum UpdateKind {
@@ -63,27 +63,27 @@ pub(super) fn instance_id(instance: &ServiceHealth) -> InstanceId {
     (instance.node.node.clone(), instance.service.id.clone())
 }
 
-/// An update whose last event has not arrived. In its maps, `None` is a deletion.
+/// An update whose last event has not arrived yet. In its maps, `None` marks a deletion.
 #[derive(Debug)]
-pub(super) struct Unit {
+pub(super) struct PartialUpdate {
     kind: UpdateKind,
     merged: bool,
     keys: BTreeMap<String, Option<Entry>>,
-    services: BTreeMap<String, ServiceUnit>,
+    services: BTreeMap<String, PartialServiceChange>,
 }
 
 #[derive(Debug, Default)]
-struct ServiceUnit {
+struct PartialServiceChange {
     complete: bool,
     instances: BTreeMap<InstanceId, Option<ServiceHealth>>,
 }
 
-impl Unit {
+impl PartialUpdate {
     pub(super) const fn new(kind: UpdateKind) -> Self {
         Self { kind, merged: false, keys: BTreeMap::new(), services: BTreeMap::new() }
     }
 
-    /// Adds the contents of an event, which override those of earlier events.
+    /// Adds the contents of an event to the update. A later event overrides the contents of earlier events.
     pub(super) fn add(&mut self, event: ChangeEvent) {
         self.merged |= event.merged;
         self.keys.extend(event.deleted_keys.into_iter().map(|key| (key, None)));
@@ -91,14 +91,14 @@ impl Unit {
         for change in event.services {
             let service = self.services.entry(change.name).or_default();
             if change.complete {
-                *service = ServiceUnit { complete: true, instances: BTreeMap::new() };
+                *service = PartialServiceChange { complete: true, instances: BTreeMap::new() };
             }
             service.instances.extend(change.removed.into_iter().map(|gone| ((gone.node, gone.id), None)));
             service.instances.extend(change.instances.into_iter().map(|new| (instance_id(&new), Some(new))));
         }
     }
 
-    /// Completes the update. A full state lists no deletions.
+    /// Returns the completed update. An update with the full state lists no deletions.
     pub(super) fn finish(self, index: u64, cursor: String) -> Update {
         let Self { kind, merged, keys: changed, services } = self;
         let is_change = kind == UpdateKind::Change;
@@ -115,7 +115,7 @@ impl Unit {
     }
 }
 
-impl ServiceUnit {
+impl PartialServiceChange {
     fn finish(self, name: String, is_full_state: bool) -> ServiceChange {
         let mut change = ServiceChange::default();
         (change.name, change.complete) = (name, self.complete || is_full_state);

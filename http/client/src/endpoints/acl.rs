@@ -1,4 +1,4 @@
-//! Access control: tokens, policies, roles and login.
+//! Endpoints for access control: tokens, policies, roles and login.
 
 use http::Method;
 use lictor_api::types::AclReplication;
@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::query::Query;
 
 group! {
-    /// The endpoints below `/v1/acl`.
+    /// The endpoints under `/v1/acl`.
     ///
     /// ```no_run
     /// # use lictor_client::endpoints::acl::{Kind, Link, Record};
@@ -49,7 +49,7 @@ impl Kind {
 }
 
 impl Acl<'_> {
-    /// Creates the first management token. An empty `secret` lets the servers generate one.
+    /// Creates the first management token. If `secret` is empty, the servers generate the secret.
     pub async fn bootstrap(self, secret: &str) -> Result<Record> {
         Record::decode(self.0.put("acl/bootstrap").json(&json!({ "BootstrapSecret": secret })).send().await?)
     }
@@ -69,7 +69,7 @@ impl Acl<'_> {
         self.0.request(Method::DELETE, format!("acl/{}/{id}", kind.name())).done().await
     }
 
-    /// Reads a record. A missing record is an error. The token `self` is the client's own.
+    /// Reads a record. Fails if the record does not exist. The token ID `self` selects the client's token.
     pub fn get(self, kind: Kind, id: &str) -> Query<Record> {
         self.0.query_with(format!("acl/{}/{id}", kind.name()), Record::decode)
     }
@@ -86,13 +86,14 @@ impl Acl<'_> {
         })
     }
 
-    /// Creates a token with the same permissions as another. Without a description it keeps the original's.
+    /// Creates a token with the same permissions as another token. If `description` is `None`, the original description
+    /// is kept.
     pub async fn clone_token(self, accessor: &str, description: Option<&str>) -> Result<Record> {
         let request = self.0.put(format!("acl/token/{accessor}/clone")).json(&json!({ "Description": description }));
         Record::decode(request.send().await?)
     }
 
-    /// Reads the rules of a legacy token, translated to the syntax of policies.
+    /// Reads the rules of a legacy token, and returns them in policy syntax.
     pub fn translated_rules(self, accessor: &str) -> Query<String> {
         let text = |response: Response| Ok(String::from_utf8_lossy(&response.ok()?).into_owned());
         self.0.query_with(format!("acl/rules/translate/{accessor}"), text)
@@ -103,13 +104,14 @@ impl Acl<'_> {
         self.0.put(format!("agent/token/{which}")).json(&json!({ "Token": secret })).done().await
     }
 
-    /// Reads the state of replication from the primary datacenter.
+    /// Reads the status of ACL replication, which copies ACL records from the primary datacenter.
     pub fn replication(self) -> Query<AclReplication> {
         self.0.query("acl/replication")
     }
 }
 
-/// Declares a struct whose fields are omitted while they have their default value, and may be `null` or missing.
+/// Declares a struct with sparse JSON fields. Serialization omits fields that have their default value. Deserialization
+/// accepts fields that are `null` or missing.
 macro_rules! sparse {
     ($(#[$meta:meta])* $name:ident { $($(#[$doc:meta])* $json:literal $field:ident: $type:ty,)* $(.. $($rest:tt)*)? }) => {
         $(#[$meta])*
@@ -140,9 +142,10 @@ fn or_default<'de, T: Default + Deserialize<'de>, D: Deserializer<'de>>(deserial
 }
 
 sparse! {
-    /// A token, policy or role. The fields that its kind does not have are `None` or empty.
+    /// A token, policy or role. Fields that do not apply to the record's kind are `None` or empty.
     ///
-    /// A record keeps the fields that this library does not know, so that reading and updating it loses nothing.
+    /// A record preserves fields that this library does not know. Reading a record and writing it back therefore loses
+    /// nothing.
     Record {
         /// The ID of a policy or role.
         "ID" id: Option<String>,
@@ -168,9 +171,9 @@ sparse! {
         "NodeIdentities" node_identities: Vec<NodeIdentity>,
         /// Whether a token is valid only in its own datacenter.
         "Local" local: Option<bool>,
-        /// The auth method whose login created a token.
+        /// The auth method that created the token, if the token comes from a login.
         "AuthMethod" auth_method: Option<String>,
-        /// Whether a listed token has rules of its own.
+        /// Whether the token is a legacy token, which stores its own rules. Set in token lists.
         "Legacy" legacy: Option<bool>,
         /// The creation time of a token, in RFC 3339 format.
         "CreateTime" create_time: Option<String>,
@@ -208,7 +211,8 @@ impl Record {
         self.other.insert("ExpirationTTL".to_owned(), ttl.into());
     }
 
-    /// Returns the JSON that the agent sent, without later changes. It is `null` for a record that was not received.
+    /// Returns the JSON as the agent sent it. Later changes to the record are not included. Returns `null` for a record
+    /// that was created locally.
     #[must_use]
     pub const fn as_received(&self) -> &Value {
         &self.received
@@ -247,7 +251,7 @@ impl Link {
 }
 
 sparse! {
-    /// The permissions that an instance of a service needs.
+    /// A service identity, which grants the permissions that an instance of the service needs.
     ServiceIdentity {
         /// The name of the service.
         "ServiceName" service_name: String,
@@ -264,7 +268,7 @@ impl ServiceIdentity {
 }
 
 sparse! {
-    /// The permissions that the agent of a node needs.
+    /// A node identity, which grants the permissions that the node's agent needs.
     NodeIdentity {
         /// The name of the node.
         "NodeName" node_name: String,

@@ -1,4 +1,4 @@
-//! The agent itself: its membership, and its own services and checks.
+//! Endpoints for the local agent: its gossip membership, and the services and checks that are registered with it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::query::Query;
 use crate::transport::Body;
 
 group! {
-    /// The endpoints below `/v1/agent`.
+    /// The endpoints under `/v1/agent`.
     Agent, agent
 }
 
@@ -69,7 +69,7 @@ impl Agent<'_> {
         self.0.put("agent/service/register").json(service).done().await
     }
 
-    /// Removes a service instance with its checks.
+    /// Removes a service instance and its checks.
     pub async fn deregister_service(self, id: &str) -> Result<()> {
         self.0.put(format!("agent/service/deregister/{id}")).done().await
     }
@@ -115,7 +115,8 @@ impl Agent<'_> {
         self.0.put("agent/leave").done().await
     }
 
-    /// Marks a failed member as left. `prune` also removes it from the member list.
+    /// Changes the status of a failed member to `left`. If `prune` is set, also removes the member from the member
+    /// list.
     pub async fn force_leave(self, node: &str, prune: bool) -> Result<()> {
         let request = self.0.put(format!("agent/force-leave/{node}"));
         (if prune { request.param("prune", "") } else { request }).done().await
@@ -135,7 +136,7 @@ impl Agent<'_> {
 }
 
 impl Query<Vec<Member>> {
-    /// Includes the tags that only Lictor has, such as the protocol versions.
+    /// Includes the Lictor-specific tags, such as the protocol versions.
     pub fn all_tags(self) -> Self {
         self.param("all-tags", 1)
     }
@@ -158,7 +159,7 @@ pub struct NewService {
 }
 
 impl NewService {
-    /// Creates an instance of the service `name`, which is also its default ID.
+    /// Creates an instance of the service `name`. The instance's ID defaults to `name`.
     pub fn new(name: impl Into<String>, port: u16) -> Self {
         Self { name: name.into(), port, ..Self::default() }
     }
@@ -187,7 +188,7 @@ impl NewService {
 
     /// Adds a check.
     pub fn check(mut self, mut check: NewCheck) -> Self {
-        // Inside a service, the field for the check's ID has another name.
+        // A check that is embedded in a service has its ID in `CheckID` instead of `ID`.
         check.check_id = check.id.take();
         check.service_id = None;
         self.checks.push(check);
@@ -195,7 +196,7 @@ impl NewService {
     }
 }
 
-/// A check to register with the agent. It starts as critical.
+/// A check to register with the agent. The initial status is critical by default.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 #[must_use]
@@ -230,12 +231,12 @@ impl NewCheck {
         Self::new(id).with("TTL", duration::format(ttl))
     }
 
-    /// Creates a check that requests `url` at every `interval`.
+    /// Creates a check that requests `url` once per `interval`.
     pub fn http(id: &str, url: &str, interval: Duration) -> Self {
         Self::new(id).with("HTTP", url.to_owned()).with("Interval", duration::format(interval))
     }
 
-    /// Creates a check that connects to `address` at every `interval`.
+    /// Creates a check that connects to `address` once per `interval`.
     pub fn tcp(id: &str, address: &str, interval: Duration) -> Self {
         Self::new(id).with("TCP", address.to_owned()).with("Interval", duration::format(interval))
     }
@@ -255,12 +256,12 @@ impl NewCheck {
         Self { status: Some(status), ..self }
     }
 
-    /// Sets the timeout of one run.
+    /// Sets the timeout for a single run of the check.
     pub fn timeout(self, timeout: Duration) -> Self {
         self.with("Timeout", duration::format(timeout))
     }
 
-    /// Deregisters the service instance once the check has been critical for this long.
+    /// Makes the agent deregister the service instance once the check has been critical for `critical_for`.
     pub fn deregister_after(self, critical_for: Duration) -> Self {
         self.with("DeregisterCriticalServiceAfter", duration::format(critical_for))
     }

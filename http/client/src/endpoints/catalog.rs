@@ -1,4 +1,4 @@
-//! The catalog, and the network coordinates of its nodes.
+//! Endpoints for the catalog and the network coordinates of its nodes.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use crate::error::Result;
 use crate::query::{Changes, Query};
 
 group! {
-    /// The endpoints below `/v1/catalog` and `/v1/coordinate`.
+    /// The endpoints under `/v1/catalog` and `/v1/coordinate`.
     Catalog, catalog
 }
 
 impl Catalog<'_> {
-    /// Lists the datacenters, the nearest first.
+    /// Lists the datacenters, nearest first.
     pub fn datacenters(self) -> Query<Vec<String>> {
         self.0.query_all("catalog/datacenters")
     }
@@ -38,7 +38,7 @@ impl Catalog<'_> {
         })
     }
 
-    /// Lists the instances of one service, whatever their health.
+    /// Lists the instances of one service, regardless of their health.
     pub fn service(self, name: &str) -> Query<Vec<CatalogService>> {
         self.0.query_all(format!("catalog/service/{name}")).changes(Changes::Content)
     }
@@ -58,12 +58,12 @@ impl Catalog<'_> {
         self.0.put("catalog/register").json(registration).done().await
     }
 
-    /// Removes a node with its service instances and checks.
+    /// Removes a node together with its service instances and checks.
     pub async fn deregister_node(self, node: &str) -> Result<()> {
         self.0.put("catalog/deregister").json(&json!({ "Node": node })).done().await
     }
 
-    /// Removes a service instance with its checks.
+    /// Removes a service instance and its checks.
     pub async fn deregister_service(self, node: &str, id: &str) -> Result<()> {
         self.deregister(node, "ServiceID", id).await
     }
@@ -75,7 +75,7 @@ impl Catalog<'_> {
 
     async fn deregister(self, node: &str, field: &str, id: &str) -> Result<()> {
         if id.is_empty() {
-            // The agent would remove the whole node.
+            // With an empty ID, the agent would remove the whole node.
             return Err(crate::error::Error::Invalid(format!("cannot deregister: the {field} must not be empty")));
         }
         self.0.put("catalog/deregister").json(&json!({ "Node": node, field: id })).done().await

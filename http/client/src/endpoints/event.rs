@@ -1,4 +1,4 @@
-//! User events.
+//! Endpoints for firing and listing user events.
 
 use bytes::Bytes;
 use lictor_api::types::Event;
@@ -9,17 +9,17 @@ use crate::query::{Changes, Query};
 use crate::transport::BoxFuture;
 
 group! {
-    /// The endpoints below `/v1/event`. Gossip delivers events at best effort and in no particular order.
+    /// The endpoints under `/v1/event`. Gossip delivers events on a best-effort basis and in no particular order.
     Events, events
 }
 
 impl Events<'_> {
-    /// Fires an event.
+    /// Returns a request that fires an event when it is awaited.
     pub fn fire(self, name: &str, payload: impl AsRef<[u8]>) -> Fire {
         Fire(self.0.put(format!("event/fire/{name}")).body(Bytes::copy_from_slice(payload.as_ref())))
     }
 
-    /// Lists the recent events that the agent has received, the oldest first.
+    /// Lists the recent events that the agent has received, oldest first.
     pub fn list(self) -> Query<Vec<Event>> {
         self.0.query_all("event/list").changes(Changes::Events)
     }
@@ -30,7 +30,7 @@ impl Events<'_> {
     }
 }
 
-/// An event that has not been fired. Awaiting it returns the event with its ID.
+/// An event that has not been fired yet. Awaiting this value fires the event, and returns the event with its ID.
 ///
 /// The filters are regular expressions. An empty filter matches everything.
 #[derive(Clone, Debug)]
@@ -48,7 +48,8 @@ impl Fire {
         Self(self.0.param_unless_empty("service", filter))
     }
 
-    /// Delivers the event only to nodes on which that service has a matching tag.
+    /// Narrows the service filter by tag. A node receives the event only if one of its services matches both the
+    /// service filter and this tag filter.
     pub fn tag(self, filter: &str) -> Self {
         Self(self.0.param_unless_empty("tag", filter))
     }

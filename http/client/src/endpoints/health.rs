@@ -1,11 +1,11 @@
-//! Health checks and healthy service instances.
+//! Endpoints for reading health checks and the health of service instances.
 
 use lictor_api::types::{Check, ServiceHealth};
 
 use crate::query::{Changes, Query};
 
 group! {
-    /// The endpoints below `/v1/health`.
+    /// The endpoints under `/v1/health`.
     Health, health
 }
 

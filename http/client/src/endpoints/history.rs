@@ -1,4 +1,4 @@
-//! Key history: earlier versions of keys, reads at an index, rollback and purge.
+//! Endpoints for key history: earlier versions of keys, reads at a past index, rollback and purge.
 
 use std::time::Duration;
 
@@ -17,11 +17,11 @@ use crate::query::{Query, list_or_missing};
 use crate::transport::BoxFuture;
 
 group! {
-    /// The endpoints below `/v1/history`, and reads of keys at an earlier index.
+    /// The endpoints under `/v1/history`, and reads of keys at an earlier index.
     ///
-    /// Every method fails with [`Error::Unsupported`] and changes nothing if the agent has no key history, as is the case
-    /// with Consul and earlier releases. The status 409 means that history is not enabled for the keys, and 410 means that
-    /// the retained history does not cover an index.
+    /// If the agent does not support key history, every method fails with [`Error::Unsupported`] and changes nothing.
+    /// Consul and earlier releases of Lictor have no key history. Status 409 means that history is not enabled for the
+    /// keys. Status 410 means that the retained history does not cover the requested index.
     ///
     /// ```no_run
     /// # async fn example(client: lictor_client::Client) -> lictor_client::Result<()> {
@@ -40,12 +40,12 @@ group! {
 }
 
 impl<'a> History<'a> {
-    /// Lists the prefixes with history and their bounds.
+    /// Lists the prefixes that have history enabled, with their retention limits.
     pub fn prefixes(self) -> Query<Vec<HistoryPrefix>> {
         self.0.query_with("history/prefixes", json)
     }
 
-    /// Enables history for a prefix, or replaces all of its bounds. An empty prefix stands for every key.
+    /// Enables history for a prefix, or replaces all of its retention limits. An empty prefix matches every key.
     pub fn enable(self, prefix: &str) -> Enable {
         Enable { request: self.0.put(format!("history/prefix/{prefix}")), bounds: Map::new() }
     }
@@ -66,7 +66,7 @@ impl<'a> History<'a> {
     }
 }
 
-/// The history of one key, or of all keys with a prefix. Reads fetch as many pages as the result has.
+/// The history of one key, or of all keys with a prefix. Reads fetch all pages of the result automatically.
 #[derive(Clone, Copy, Debug)]
 #[must_use = "a selection sends no request by itself"]
 pub struct Selection<'a> {
@@ -76,11 +76,13 @@ pub struct Selection<'a> {
 }
 
 impl Selection<'_> {
-    /// Lists the versions, newest first. With a `limit`, [`KeyHistory::next`] is set if there are more versions.
+    /// Lists the versions, newest first. If `limit` cuts the list short, [`KeyHistory::next`] is set.
     pub async fn versions(self, limit: Option<usize>) -> Result<KeyHistory> {
         let limit = limit.unwrap_or(usize::MAX);
         if limit == 0 {
-            return Err(Error::Invalid("the limit of versions must be at least 1".to_owned()));
+            return Err(Error::Invalid(
+                "the maximum number of versions to list (`limit`) must be at least 1".to_owned(),
+            ));
         }
         let page = |left: usize| self.query("history/kv", json::<KeyHistory>).param("limit", left.min(MAX_PAGE_ITEMS));
         let mut all = page(limit).await?;
@@ -109,7 +111,8 @@ impl Selection<'_> {
         }
     }
 
-    /// Lists the keys whose existence, value or flags differ between two indexes. Without `to`, it compares with the current state.
+    /// Lists the keys whose existence, value or flags differ between two indexes. If `to` is `None`, compares with the
+    /// current state.
     pub async fn diff(self, from: u64, to: Option<u64>) -> Result<KeyDiff> {
         let query = self.query("history/diff", json::<KeyDiff>).param("from", from);
         let mut all = to.into_iter().fold(query.clone(), |query, to| query.param("to", to)).await?;
@@ -121,8 +124,9 @@ impl Selection<'_> {
         Ok(all)
     }
 
-    /// Restores the values and flags that the keys had at the index `to`, and deletes the keys that did not exist then, in one
-    /// atomic write. With `cas`, the rollback is applied only if no selected key has changed after that index.
+    /// Restores the values and flags that the keys had at index `to`, and deletes the keys that did not exist then. The
+    /// rollback is one atomic write. If `cas` is given, the rollback is applied only if no selected key has changed
+    /// after that index.
     pub async fn rollback(self, to: u64, cas: Option<u64>) -> Result<RollbackOutcome> {
         json(self.write(Method::PUT, "history/rollback", cas).param("to", to).send().await?)
     }
@@ -132,9 +136,11 @@ impl Selection<'_> {
         json::<bool>(self.write(Method::DELETE, "history/kv", None).send().await?).map(drop)
     }
 
-    /// Deletes the keys and discards their versions in one atomic write. Returns false if `cas` is not the modify index of the key.
+    /// Deletes the keys and discards their versions in one atomic write. Returns false if `cas` is given and differs
+    /// from the key's modify index.
     pub async fn delete_and_purge(self, cas: Option<u64>) -> Result<bool> {
-        // An agent without history would carry out `DELETE /v1/kv/KEY?purge` as a plain deletion, but it rejects this route.
+        // Use the history route, because an agent without history support rejects it. Such an agent would treat
+        // `DELETE /v1/kv/KEY?purge` as a plain deletion.
         json(self.write(Method::DELETE, "history/kv", cas).param("delete", "").send().await?)
     }
 
@@ -150,7 +156,7 @@ impl Selection<'_> {
     }
 }
 
-/// A request to enable history that has not been sent. A bound that is not set gets its default.
+/// An unsent request to enable history. Limits that are not set use their defaults.
 #[derive(Clone, Debug)]
 #[must_use = "a write does nothing until it is awaited"]
 pub struct Enable {
@@ -159,7 +165,7 @@ pub struct Enable {
 }
 
 impl Enable {
-    /// Sets the number of versions for each key, including the current version. The default is 20.
+    /// Sets the maximum number of versions per key, including the current version. The default is 20.
     pub fn max_versions(self, versions: u32) -> Self {
         self.with("MaxVersions", versions.into())
     }
@@ -169,7 +175,7 @@ impl Enable {
         self.with("MaxAge", duration::format(age).into())
     }
 
-    /// Sets the size of all earlier versions under the prefix. The default is 64 MiB.
+    /// Sets the maximum total size of the earlier versions under the prefix. The default is 64 MiB.
     pub fn max_bytes(self, bytes: u64) -> Self {
         self.with("MaxBytes", bytes.into())
     }
@@ -189,10 +195,10 @@ impl IntoFuture for Enable {
     }
 }
 
-/// Decodes the response of a history route. Only an agent without these routes responds with 404.
+/// Decodes the response of a history route. Status 404 means that the agent does not have the history routes.
 fn json<T: DeserializeOwned>(response: Response) -> Result<T> {
     if response.status == StatusCode::NOT_FOUND {
-        let why = "the agent does not support key history: use an agent of a Lictor release that does";
+        let why = "the agent does not support key history: upgrade the agent to a Lictor release that supports it";
         return Err(Error::Unsupported(why.to_owned()));
     }
     response.json()

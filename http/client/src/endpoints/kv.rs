@@ -1,4 +1,4 @@
-//! The key-value store.
+//! Endpoints for the key-value store.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::query::{Query, first_or_missing, list_or_missing};
 use crate::transport::BoxFuture;
 
 group! {
-    /// The endpoints below `/v1/kv`.
+    /// The endpoints under `/v1/kv`.
     ///
     /// A key must not start with a slash or have an empty, `.` or `..` segment, because the agent redirects such paths.
     /// A transaction can address any key.
@@ -43,7 +43,8 @@ impl Kv<'_> {
         self.0.query_with(format!("kv/{prefix}"), list_or_missing).param("recurse", "")
     }
 
-    /// Lists the keys that start with `prefix`. A non-empty `separator` cuts each key after its next occurrence.
+    /// Lists the keys that start with `prefix`. If `separator` is not empty, each key is truncated after the first
+    /// separator that follows the prefix.
     pub fn keys(self, prefix: &str, separator: &str) -> Query<Vec<String>> {
         self.0.query_with(format!("kv/{prefix}"), list_or_missing).param("keys", "").param("separator", separator)
     }
@@ -74,7 +75,7 @@ impl Kv<'_> {
         self.0.query_with(format!("kv/{prefix}"), Page::decode).param("recurse", "").param("limit", limit)
     }
 
-    /// Reads the first page of what [`keys`](Self::keys) lists. Paging works as for [`list_page`](Self::list_page).
+    /// Reads the first page of the result of [`keys`](Self::keys). Paging works as for [`list_page`](Self::list_page).
     pub fn keys_page(self, prefix: &str, separator: &str, limit: u32) -> Query<Page<String>> {
         self.keys(prefix, separator).param("limit", limit).decoded_by(Page::decode)
     }
@@ -100,11 +101,12 @@ impl Kv<'_> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Page<T> {
-    /// The entries or keys, in the byte order of the keys. A page may have fewer than its limit and still not be the last.
+    /// The entries or keys, sorted bytewise by key. A page may have fewer items than the limit even if it is not the
+    /// last page.
     pub items: Vec<T>,
-    /// The argument of [`Query::starting_after`] for the next page, or `None` on the last page.
+    /// The value to pass to [`Query::starting_after`] to get the next page, or `None` on the last page.
     pub next: Option<Bytes>,
-    /// The index of the state from which the page was read. Every later change has a higher index.
+    /// The store's index at the time the page was read. Every later change has a higher index.
     pub store_index: u64,
 }
 
@@ -135,8 +137,8 @@ impl<T> Query<Page<T>> {
     }
 }
 
-/// A write that has not been sent. Awaiting it returns whether the write was applied, which is always true without a
-/// condition.
+/// An unsent write. Awaiting this value sends the write and returns whether it was applied. An unconditional write is
+/// always applied.
 #[derive(Clone, Debug)]
 #[must_use = "a write does nothing until it is awaited"]
 pub struct Put {
@@ -146,31 +148,33 @@ pub struct Put {
 }
 
 impl Put {
-    /// Stores a number with the value.
+    /// Sets the flags, an opaque number that is stored with the value.
     pub fn flags(self, flags: u64) -> Self {
         if flags == 0 { self } else { self.param("flags", flags) }
     }
 
-    /// Writes only if the key has this `modify_index`. With 0, writes only if the key does not exist.
+    /// Makes the write conditional: the key must have this `modify_index`. If `modify_index` is 0, the key must not
+    /// exist.
     pub fn cas(self, modify_index: u64) -> Self {
         self.param("cas", modify_index)
     }
 
-    /// Writes only if `session` can acquire the key's lock, and acquires it.
+    /// Acquires the key's lock for `session`, and writes only if that succeeds.
     pub fn acquire(self, session: &str) -> Self {
         self.param("acquire", session)
     }
 
-    /// Writes only if `session` holds the key's lock, and releases it.
+    /// Releases the key's lock, and writes only if `session` held the lock.
     pub fn release(self, session: &str) -> Self {
         self.param("release", session)
     }
 
-    /// Deletes the key after `ttl`, from 1 second to 365 days, unless the key is written again before. The key never expires early, and
-    /// normally expires 5 % late.
+    /// Makes the key expire after `ttl`, unless the key is written again first. The TTL must be between 1 second and
+    /// 365 days. The key never expires early. It normally expires late, by 5% of the TTL.
     ///
-    /// Consul and older agents would store the key permanently. The write is therefore preceded by a read that checks the agent, and
-    /// fails with [`Error::Unsupported`] without writing anything if the agent does not support TTLs.
+    /// Consul and older agents would ignore the TTL and store the key permanently. The client therefore first sends a
+    /// read to find out whether the agent supports TTLs. If not, the request fails with [`Error::Unsupported`] and
+    /// writes nothing.
     pub fn ttl(self, ttl: Duration) -> Self {
         Self { ttl: Some(ttl), ..self }
     }
@@ -185,7 +189,7 @@ impl Put {
         check_ttl(ttl).map_err(|error| Error::Invalid(error.to_string()))?;
         request.client.kv().get_with_ttl(&key).await?;
         let response = request.param("ttl", duration::format(ttl)).send().await?;
-        // A load balancer may have sent the two requests to different agents.
+        // Check again, because a load balancer may have sent the read and the write to different agents.
         let confirmation = response.clone().confirmed("ttl");
         match (response.json::<bool>()?, confirmation) {
             (true, Err(_)) => Err(Error::TtlIgnored(key)),
@@ -203,7 +207,7 @@ impl IntoFuture for Put {
     }
 }
 
-/// A deletion that has not been sent. Awaiting it returns whether the deletion was applied.
+/// An unsent deletion. Awaiting this value sends the deletion and returns whether it was applied.
 #[derive(Clone, Debug)]
 #[must_use = "a deletion does nothing until it is awaited"]
 pub struct Delete(Request);

@@ -1,6 +1,7 @@
 //! Typed access to the endpoints of the HTTP API, one module for each group.
 
-/// Declares the handle for a group of endpoints, and the method of [`Client`](crate::Client) that returns it.
+/// Declares the handle type for a group of endpoints. Also declares the [`Client`](crate::Client) method that returns
+/// the handle.
 macro_rules! group {
     ($(#[$doc:meta])* $name:ident, $method:ident) => {
         $(#[$doc])*

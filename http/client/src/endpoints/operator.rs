@@ -1,4 +1,4 @@
-//! Cluster operation: Raft, autopilot, the gossip keyring and snapshots.
+//! Endpoints for cluster operators: Raft, autopilot, the gossip keyring and snapshots.
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
@@ -10,7 +10,7 @@ use crate::query::Query;
 use crate::transport::Body;
 
 group! {
-    /// The endpoints below `/v1/operator`, `/v1/status` and `/v1/snapshot`.
+    /// The endpoints under `/v1/operator`, `/v1/status` and `/v1/snapshot`.
     Operator, operator
 }
 
@@ -40,7 +40,7 @@ impl Operator<'_> {
         self.0.request(Method::DELETE, "operator/raft/peer").param("address", address).done().await
     }
 
-    /// Transfers leadership to the peer with this ID, or to any suitable peer.
+    /// Transfers leadership to the peer with this ID, or to any suitable peer if `id` is `None`.
     pub async fn transfer_leader(self, id: Option<&str>) -> Result<()> {
         let request = self.0.request(Method::POST, "operator/raft/transfer-leader");
         request.param_unless_empty("id", id.unwrap_or_default()).done().await
@@ -51,7 +51,8 @@ impl Operator<'_> {
         self.0.query("operator/autopilot/configuration")
     }
 
-    /// Replaces the autopilot settings if the stored ones have the same `modify_index`. Returns whether it did.
+    /// Replaces the autopilot settings, provided that `settings.modify_index` matches the stored modify index. Returns
+    /// whether the settings were replaced.
     pub async fn set_autopilot(self, settings: &Autopilot) -> Result<bool> {
         let request = self.0.put("operator/autopilot/configuration");
         request.param("cas", settings.modify_index).json(settings).decoded().await
@@ -73,7 +74,7 @@ impl Operator<'_> {
         self.change_keyring(Method::POST, key).await
     }
 
-    /// Makes an installed key the one that encrypts.
+    /// Makes an installed key the primary key, which is used for encryption.
     pub async fn use_key(self, key: &str) -> Result<()> {
         self.change_keyring(Method::PUT, key).await
     }
@@ -92,13 +93,14 @@ impl Operator<'_> {
         self.0.query::<()>("snapshot").to_request().download().await
     }
 
-    /// Replaces the cluster's state by a snapshot archive. `length` is the archive's size, if it is known.
+    /// Replaces the cluster's state with the contents of a snapshot archive. `length` is the archive's size, if it is
+    /// known.
     ///
-    /// Returns the agent's description of the data that it could not import from a snapshot of Consul, if any.
+    /// If the archive is a Consul snapshot, the result describes any data that the agent could not import.
     pub async fn restore_snapshot(self, archive: Body, length: Option<u64>) -> Result<Option<String>> {
         let mut request = self.0.put("snapshot");
-        // The index lets Lictor refuse a delayed duplicate of this restore. Every token may make this read. If the read
-        // fails, the upload reports the cause.
+        // Read the current index, which lets Lictor reject a delayed duplicate of this restore. Every token may make
+        // this read. If the read fails, the upload reports the cause.
         if let Ok(seen) = self.0.sessions().get(&uuid::Uuid::nil().to_string()).to_request().send().await
             && let Some(index) = seen.index()
         {

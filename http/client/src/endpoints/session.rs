@@ -1,4 +1,4 @@
-//! Sessions.
+//! Endpoints for creating, renewing, reading and destroying sessions.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::query::{Query, first_or_missing};
 
 group! {
-    /// The endpoints below `/v1/session`. A [`Lock`](crate::Lock) manages its own session.
+    /// The endpoints under `/v1/session`. A [`Lock`](crate::Lock) creates and manages its session automatically.
     Sessions, sessions
 }
 
@@ -51,7 +51,7 @@ impl Sessions<'_> {
     }
 }
 
-/// The settings of a new session. The agent's defaults apply to those that are not set.
+/// The settings of a new session. The agent uses its defaults for any that are omitted.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 #[must_use]
@@ -75,12 +75,14 @@ impl NewSession {
         Self { name: name.into(), ..Self::default() }
     }
 
-    /// Ends the session if it is not renewed for this long. The agent's default minimum is 10 seconds.
+    /// Sets the TTL. The session ends if it is not renewed within this time. By default, the agent requires a TTL of at
+    /// least 10 seconds.
     pub fn ttl(self, ttl: Duration) -> Self {
         Self { ttl: Some(duration::format(ttl)), ..self }
     }
 
-    /// Sets how long the session's locks cannot be acquired after it ends, 15 seconds by default.
+    /// Sets the lock delay. After the session ends, its locks cannot be acquired for this long. The default is 15
+    /// seconds.
     pub fn lock_delay(self, delay: Duration) -> Self {
         Self { lock_delay: Some(duration::format(delay)), ..self }
     }
@@ -90,12 +92,12 @@ impl NewSession {
         Self { behavior: Some("delete"), ..self }
     }
 
-    /// Binds the session to another node than the agent's.
+    /// Binds the session to `node` instead of the agent's node.
     pub fn node(self, node: impl Into<String>) -> Self {
         Self { node: Some(node.into()), ..self }
     }
 
-    /// Sets the checks whose failure ends the session. The default is `serfHealth`.
+    /// Sets the checks that the session depends on. The session ends if one of them fails. The default is `serfHealth`.
     pub fn checks(self, checks: impl IntoIterator<Item = String>) -> Self {
         Self { checks: Some(checks.into_iter().collect()), ..self }
     }

@@ -1,4 +1,4 @@
-//! Transactions.
+//! Transactions, which apply several operations on keys and the catalog atomically.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -76,11 +76,11 @@ pub enum Verb {
     Get,
     /// Writes the object.
     Set,
-    /// Writes the object if the stored one has the same `modify_index`.
+    /// Writes the object if its `modify_index` matches that of the stored object.
     Cas,
     /// Deletes the object.
     Delete,
-    /// Deletes the object if the stored one has the same `modify_index`.
+    /// Deletes the object if its `modify_index` matches that of the stored object.
     DeleteCas,
 }
 
@@ -90,7 +90,7 @@ impl Op {
         Self(Target::Kv(KvOp::write("set", key, value)))
     }
 
-    /// Writes a key. Fails unless the key has this `modify_index`; 0 means that it must not exist.
+    /// Writes a key. Fails unless the key has this `modify_index`. If `modify_index` is 0, the key must not exist.
     pub fn cas(key: &str, value: impl AsRef<[u8]>, modify_index: u64) -> Self {
         Self(Target::Kv(KvOp { index: modify_index, ..KvOp::write("cas", key, value) }))
     }
@@ -110,7 +110,7 @@ impl Op {
         Self(Target::Kv(KvOp::new("get", key)))
     }
 
-    /// Reads a key. If it does not exist, the result has no value, and its indexes are 0.
+    /// Reads a key. If the key does not exist, the result has no value, and the result's indexes are 0.
     pub fn get_or_empty(key: &str) -> Self {
         Self(Target::Kv(KvOp::new("get-or-empty", key)))
     }
@@ -150,7 +150,7 @@ impl Op {
         Self(Target::Kv(KvOp { index: modify_index, ..KvOp::new("delete-cas", key) }))
     }
 
-    /// Sets the flags that a write of a key stores. Other operations ignore them.
+    /// Sets the flags to store with the key. Operations that do not write a key ignore the flags.
     pub fn flags(mut self, flags: u64) -> Self {
         if let Target::Kv(op) = &mut self.0 {
             op.flags = flags;

@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::error::Error;
 
-/// The reason why a lock or semaphore operation failed. The wording is that of Consul's client.
+/// The reason why a lock or semaphore operation failed. The messages have the same wording as in Consul's client.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LockError {
@@ -30,13 +30,13 @@ pub enum LockError {
         /// The cause.
         error: Error,
     },
-    /// The key's flags show that it is used for something else.
+    /// The key is not used for this kind of lock, according to its flags.
     #[error("Existing key does not match {0} use")]
     Conflict(LockKind),
-    /// The contender's key below the semaphore's prefix could not be acquired.
+    /// The contender could not acquire its own key under the semaphore's prefix.
     #[error("failed to make contender entry")]
     NoContender,
-    /// The semaphore's record has another limit.
+    /// The limit in the semaphore's record differs from this contender's limit.
     #[error("semaphore limit conflict (lock: {theirs}, local: {ours})")]
     Limit {
         /// The limit in the record.

@@ -1,4 +1,4 @@
-//! A held lock, and the background task that keeps it.
+//! The guard for a held lock, and the background task that keeps the lock alive.
 
 use futures_channel::oneshot;
 use futures_util::FutureExt as _;
@@ -11,12 +11,14 @@ use crate::endpoints::txn::Op;
 use crate::error::Error;
 use crate::race::race;
 
-/// The identity of one acquisition of a lock: a fencing token for resources outside the key-value store.
+/// A fencing token that identifies one acquisition of a lock. Use it for resources outside the key-value store.
 ///
-/// Every later holder has a greater `index`, even if the key is deleted or a snapshot is restored. A resource is safe
-/// from a stale holder if it remembers the greatest index that it has seen and rejects smaller ones.
+/// Every later holder has a greater `index`, even if the key is deleted or a snapshot is restored. To protect a
+/// resource from a stale holder, make the resource remember the greatest index that it has seen and reject smaller
+/// ones.
 ///
-/// `lock_index` alone is not a fence, because it restarts when the key is deleted or overwritten without the lock.
+/// `lock_index` alone is not a fencing token, because its value can reset. It resets when the key is deleted, or is
+/// overwritten without the lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Sequencer {
@@ -30,7 +32,7 @@ pub struct Sequencer {
     pub index: u64,
 }
 
-/// The operations that a guard's task needs from a lock or semaphore.
+/// The operations of a lock or semaphore that the guard's background task uses.
 pub(super) trait Holdable: Send + Sync + 'static {
     fn holds(&self, session: &str, index: u64) -> impl Future<Output = Result<(bool, u64), Error>> + Send;
 
@@ -40,7 +42,7 @@ pub(super) trait Holdable: Send + Sync + 'static {
 /// A held lock, or a held slot of a semaphore.
 ///
 /// A background task renews the session and watches the keys. Dropping the guard releases the lock in the background.
-/// Call [`release`](Self::release) before the program exits, or the lock stays held until its session ends.
+/// Call [`release`](Self::release) before the program exits. Otherwise the lock stays held until its session ends.
 #[derive(Debug)]
 #[must_use = "dropping the guard releases the lock"]
 pub struct Guard {
@@ -50,7 +52,7 @@ pub struct Guard {
     session: String,
     sequencer: Option<Sequencer>,
     expiry: Expiry,
-    /// Completes when the task drops the sender, which it does when the lock is lost.
+    /// A future that completes when the lock is lost. The background task signals the loss by dropping the sender.
     lost: Shared<oneshot::Receiver<()>>,
     /// Dropping this sender tells the task to release the lock.
     keep: oneshot::Sender<()>,
@@ -58,7 +60,7 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Spawns the task that keeps the lock.
+    /// Spawns the background task that keeps the lock alive, and returns the guard.
     pub(super) fn spawn(
         client: &Client,
         lock: impl Holdable,
@@ -76,7 +78,8 @@ impl Guard {
             let is_lost = race((&mut unwanted).map(|_| false), losing.map(|()| true)).await;
             drop(held);
             if is_lost {
-                // The owner may still be working. Releasing the key would let the next holder skip the lock delay.
+                // The guard's owner may still be working. Releasing the key would let the next holder skip the lock
+                // delay.
                 let _ = unwanted.await;
             }
             let result = lock.release(&id).await;
@@ -92,15 +95,17 @@ impl Guard {
         &self.session
     }
 
-    /// Returns the fencing token of a lock. A semaphore has none.
+    /// Returns the fencing token of a lock, or `None` for a semaphore.
     #[must_use]
     pub const fn sequencer(&self) -> Option<&Sequencer> {
         self.sequencer.as_ref()
     }
 
-    /// Returns an operation that rolls back its transaction unless the session still holds the lock.
+    /// Returns a transaction operation that fails unless the session still holds the lock. The failure rolls back the
+    /// whole transaction.
     ///
-    /// For a semaphore it checks the contender's key. Other contenders take the slot only after that key is released.
+    /// For a semaphore, the operation checks the contender's key. Other contenders can take the slot only after that
+    /// key is released.
     pub fn fence(&self) -> Op {
         Op::check_session(&self.key, &self.session)
     }
@@ -110,21 +115,22 @@ impl Guard {
     /// The lock can be lost right after this returns false, so writes still need a [`fence`](Self::fence).
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        // After a pause of the process, the caller may run before the background task does.
+        // Check the clock too, because after a process pause the caller may run before the background task does.
         self.client.now() >= self.expiry.get() || self.lost.clone().now_or_never().is_some()
     }
 
-    /// Waits until the lock is lost or may be lost. The future can be dropped and created again.
+    /// Waits until the lock is lost or may be lost. This method is cancel safe.
     pub async fn lost(&self) {
         if !self.is_lost() {
             let _ = self.lost.clone().await;
         }
     }
 
-    /// Releases the lock, so that others can acquire it at once, and destroys the session.
+    /// Releases the lock, so that others can acquire it immediately, and destroys the session.
     ///
     /// # Errors
-    /// If the release fails. Others can then acquire the lock after the session has ended and the lock delay has passed.
+    /// Returns an error if the release fails. Others can then acquire the lock after the session has ended and the lock
+    /// delay has passed.
     pub async fn release(self) -> Result<(), LockError> {
         drop(self.keep);
         self.released.await.unwrap_or(Err(LockError::Stopped))

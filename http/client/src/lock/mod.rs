@@ -1,8 +1,10 @@
-//! Locks and semaphores. They use the same keys as Consul's Go client, so both can contend for one lock.
+//! Locks and semaphores. They use the same keys as Consul's Go client, so programs that use either client can contend
+//! for the same lock.
 //!
-//! A contender creates a session with a TTL and renews it while it waits and holds. A [`Lock`] is a key that the session
-//! has acquired. A [`Semaphore`] is a record of its holders, updated by check-and-set, and one key per contender whose
-//! session shows that the contender is alive.
+//! A *contender* is a client that waits for or holds a lock. Each contender creates a session with a TTL, and keeps
+//! renewing that session. A [`Lock`] is a key that the session has acquired. A [`Semaphore`] consists of a record of
+//! its holders and one key per contender. The record is updated with check-and-set. A contender's session holds the
+//! contender's key, which shows that the contender is alive.
 //!
 //! ```no_run
 //! # use std::time::Duration;
@@ -21,13 +23,13 @@
 //!
 //! # Guarantees
 //!
-//! A session ends no earlier than its TTL after the last renewal, unless its node fails or it is destroyed. No other
-//! session acquires its locks until the lock delay has also passed. A running holder learns of a loss earlier:
-//! [`Guard::lost`] completes when the key shows another holder, and at the latest one TTL after the last successful
-//! renewal *was sent*, even if no agent is reachable.
+//! A session lasts for at least its TTL after the last renewal, unless its node fails or the session is destroyed.
+//! After the session ends, other sessions must also wait for the lock delay before they can acquire its locks. A
+//! running holder detects the loss before then: [`Guard::lost`] completes when the key shows another holder. Even if no
+//! agent is reachable, `Guard::lost` completes within one TTL after the last successful renewal *was sent*.
 //!
-//! A paused holder cannot learn of a loss, and a request can be delayed on its way. Writes must therefore be fenced: with
-//! [`Guard::fence`] in the key-value store, and with a [`Sequencer`] elsewhere.
+//! A paused holder cannot detect that it has lost the lock, and a request can be delayed in the network. Writes must
+//! therefore be fenced. Use [`Guard::fence`] for writes to the key-value store, and a [`Sequencer`] for other writes.
 
 mod error;
 mod guard;
@@ -44,11 +46,12 @@ pub use options::LockOptions;
 pub use semaphore::{SEMAPHORE_FLAGS, Semaphore};
 pub use tenure::Tenure;
 
-/// The name of the main key below a prefix: a semaphore's record, or the lock of `lictor lock`. Both use the same name
-/// so that a conflict between them is detected.
+/// The name of the main key under a prefix. This key holds either a semaphore's record or the lock of `lictor lock`.
+/// Locks and semaphores use the same name, so that a conflict between them is detected.
 pub const KEY: &str = ".lock";
 
-/// Joins a prefix and a name without empty segments. `lictor lock PREFIX` locks the key `below(PREFIX, KEY)`.
+/// Joins a prefix and a name with a slash, and drops empty segments. `lictor lock PREFIX` locks the key
+/// `below(PREFIX, KEY)`.
 #[must_use]
 pub fn below(prefix: &str, name: &str) -> String {
     let parts = prefix.split('/').chain([name]).filter(|part| !part.is_empty());

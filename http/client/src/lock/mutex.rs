@@ -1,4 +1,4 @@
-//! A lock: a key that one session at a time can acquire.
+//! A distributed lock, implemented as a key that only one session at a time can acquire.
 
 use std::future::pending;
 use std::time::Duration;
@@ -27,14 +27,14 @@ pub struct Lock {
     options: LockOptions,
 }
 
-/// The state that one attempt to acquire the lock passes to the next.
+/// The state that is kept between attempts to acquire the lock.
 #[derive(Debug, Default)]
 struct Attempts {
-    /// The index to block on, or 0.
+    /// The index to block on, or 0 for a read that does not block.
     index: u64,
-    /// Whether the lock was free but could not be acquired.
+    /// Whether the previous attempt found the lock free but could not acquire it.
     refused: bool,
-    /// Whether a request may have acquired the lock.
+    /// Whether an earlier request may already have acquired the lock.
     may_hold: bool,
 }
 
@@ -59,7 +59,7 @@ impl Lock {
 
     /// Waits until the lock is acquired.
     ///
-    /// Dropping the future leaves a session behind until its TTL ends, and that session may hold the lock. To give up
+    /// If you drop the future, the session remains until its TTL expires, and the session may hold the lock. To cancel
     /// cleanly, use [`acquire_until`](Self::acquire_until) or [`acquire_within`](Self::acquire_within).
     pub async fn acquire(&self) -> Result<Guard, LockError> {
         Ok(self.acquire_until(pending()).await?.expect("a wait without a deadline cannot time out"))
@@ -77,7 +77,8 @@ impl Lock {
         Ok(held.map(|(tenure, token)| Guard::spawn(&self.client, self.clone(), tenure, self.key.clone(), Some(token))))
     }
 
-    /// Waits until a session that you manage has acquired the lock. Returns `None` if `cancelled` completes first.
+    /// Waits until `session` has acquired the lock. The caller manages the session. Returns `None` if `cancelled`
+    /// completes first.
     pub async fn wait(
         &self,
         session: &str,
@@ -103,7 +104,8 @@ impl Lock {
         };
         let acquired = race(acquiring, cancelled).await;
         if matches!(acquired, Ok(None)) && attempts.may_hold {
-            // If the end of the session released the lock, others would have to wait for the lock delay.
+            // Release the lock explicitly. If it were released by ending the session, others would have to wait for the
+            // lock delay.
             let _ = self.put().release(session).await;
         }
         acquired
@@ -115,7 +117,7 @@ impl Lock {
         Ok((read.value.is_some_and(|entry| entry.is_held_by(session)), read.index))
     }
 
-    /// Releases the lock if a session that you manage holds it.
+    /// Releases the lock if `session` holds it. The caller manages the session.
     pub async fn release(&self, session: &str) -> Result<(), LockError> {
         let mut retries = Retries::new(&self.client, self.options.retries);
         while let Err(error) = self.put().release(session).await {
@@ -138,7 +140,8 @@ impl Lock {
         self.client.kv().put(&self.key, &self.options.value).flags(LOCK_FLAGS)
     }
 
-    /// Reads the key after `index`, and checks that it is a lock.
+    /// Blocks until the key's index exceeds `index`, and returns the entry and the new index. Fails if the key is not a
+    /// lock.
     async fn read(&self, index: u64) -> Result<(Option<Entry>, u64), LockError> {
         let read = while_waiting(self.client.kv().get(&self.key), index).indexed().await;
         let read = read.map_err(LockError::reading(LockKind::Lock))?;
@@ -148,7 +151,7 @@ impl Lock {
         Ok((read.value, read.index))
     }
 
-    /// Returns the sequencer if a quorum confirms that the session holds the lock.
+    /// Returns the fencing token if a quorum confirms that the session holds the lock.
     async fn confirm(&self, session: &str) -> Result<Option<Sequencer>, LockError> {
         let entry = self.client.kv().get(&self.key).consistent().await.map_err(LockError::reading(LockKind::Lock))?;
         Ok(entry.filter(|entry| entry.is_held_by(session)).map(|entry| Sequencer {
@@ -171,7 +174,7 @@ impl Lock {
                 attempts.index = index;
                 return Ok(None);
             }
-            // The lock delay applies, and no index changes when it ends.
+            // A lock delay is active. Poll, because no index changes when the delay ends.
             None if was_refused => self.client.sleep(PAUSE).await,
             None => {}
         }

@@ -7,13 +7,14 @@ use bytes::Bytes;
 use crate::client::Client;
 use crate::query::{Consistency, Query};
 
-/// The pause before a retry.
+/// The delay before a retry.
 pub(super) const PAUSE: Duration = Duration::from_secs(1);
-/// The timeout of a request, in addition to its wait time. It covers the time for which an agent waits for a leader.
+/// The request timeout, not counting the wait time of a blocking query. The timeout is longer than the time that an
+/// agent waits for a leader.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a contender's read blocks.
+/// The wait time of a contender's blocking query.
 const ACQUIRE_WAIT: Duration = Duration::from_secs(15);
-/// How long a holder's read blocks.
+/// The wait time of a holder's blocking query.
 const HOLD_WAIT: Duration = Duration::from_secs(60);
 
 /// The settings of a lock or semaphore.
@@ -40,7 +41,7 @@ impl LockOptions {
         Self { name: name.into(), ..self }
     }
 
-    /// Sets the TTL of the session, 15 seconds by default. The session is renewed after half of it.
+    /// Sets the TTL of the session, which is 15 seconds by default. The session is renewed after half of the TTL.
     ///
     /// The servers reject a TTL below their `session_ttl_min`, which is 10 seconds by default. Acquiring then fails with
     /// [`LockError::Session`](super::LockError::Session).
@@ -48,34 +49,35 @@ impl LockOptions {
         Self { ttl, ..self }
     }
 
-    /// Sets how long a lock stays unavailable after its session ends without releasing it, 15 seconds by default.
+    /// Sets the lock delay. If a session ends while it holds the lock, the lock stays unavailable for this long. The
+    /// default is 15 seconds.
     pub fn lock_delay(self, delay: Duration) -> Self {
         Self { lock_delay: Some(delay), ..self }
     }
 
-    /// Sets how many consecutive transient failures are retried, one second apart, while waiting, holding or releasing.
-    /// The default is 3.
+    /// Sets the maximum number of consecutive retries after transient failures. The default is 3. Retries are one
+    /// second apart. The limit applies while waiting for, holding or releasing the lock.
     pub fn retries(self, retries: u32) -> Self {
         Self { retries, ..self }
     }
 
-    /// Sets the value that a holder stores in its key, such as its address.
+    /// Sets the value that a holder stores in its key, such as the holder's address.
     pub fn value(self, value: impl AsRef<[u8]>) -> Self {
         Self { value: Bytes::copy_from_slice(value.as_ref()), ..self }
     }
 }
 
-/// Returns `client` with the timeout that locks use, whatever the caller has set.
+/// Returns a clone of `client` that uses the request timeout for locks instead of the caller's timeout.
 pub(super) fn lock_client(client: &Client) -> Client {
     client.clone().with_timeout(Some(TIMEOUT))
 }
 
-/// Configures a contender's read, which blocks after `index`.
+/// Configures a contender's read to block on `index`.
 pub(super) fn while_waiting<T>(query: Query<T>, index: u64) -> Query<T> {
     query.consistency(Consistency::Default).after(index).wait(ACQUIRE_WAIT)
 }
 
-/// Configures a holder's read, which blocks after `index` and is confirmed by a quorum.
+/// Configures a holder's read. The read blocks on `index`, and a quorum must confirm its result.
 pub(super) fn while_holding<T>(query: Query<T>, index: u64) -> Query<T> {
     query.consistent().after(index).wait(HOLD_WAIT)
 }

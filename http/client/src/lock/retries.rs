@@ -1,10 +1,10 @@
-//! A budget of consecutive retries.
+//! The retry limit that locks and semaphores apply to consecutive transient failures.
 
 use super::error::LockError;
 use super::options::PAUSE;
 use crate::client::Client;
 
-/// A budget of retries that is refilled by each success.
+/// A retry budget that is reset after each success.
 #[derive(Debug)]
 pub(super) struct Retries {
     client: Client,
@@ -17,12 +17,12 @@ impl Retries {
         Self { client: client.clone(), limit, left: limit }
     }
 
-    /// Refills the budget.
+    /// Resets the budget to its limit.
     pub(super) const fn reset(&mut self) {
         self.left = self.limit;
     }
 
-    /// Pauses before a retry and returns true, or returns false if the budget is spent.
+    /// Sleeps before a retry and returns true, or returns false if the budget is exhausted.
     pub(super) async fn pause(&mut self) -> bool {
         if self.left == 0 {
             return false;
@@ -32,7 +32,8 @@ impl Retries {
         true
     }
 
-    /// Pauses before a retry. Returns `error` if it is permanent or the budget is spent.
+    /// Sleeps before a retry. Returns `error` without sleeping if the error is permanent or the retry budget is
+    /// exhausted.
     pub(super) async fn after(&mut self, error: LockError) -> Result<(), LockError> {
         if error.is_transient() && self.pause().await { Ok(()) } else { Err(error) }
     }

@@ -1,4 +1,4 @@
-//! A semaphore: a record of a limited number of holders, and one key for each contender.
+//! A distributed semaphore, implemented as one record that lists the holders and one key for each contender.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -33,16 +33,16 @@ pub struct Semaphore {
     options: LockOptions,
 }
 
-/// The record as it is stored.
+/// The semaphore's record in its stored JSON format.
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Record {
     limit: u64,
-    /// The holders by session. The values have no meaning.
+    /// The holders, keyed by session ID. The values are unused.
     holders: Option<BTreeMap<String, bool>>,
 }
 
-/// The record without the holders whose session has ended.
+/// The semaphore's record, reduced to the holders whose sessions are still alive.
 struct LiveRecord {
     /// The record's `ModifyIndex`, or 0 if there is no record.
     modify_index: u64,
@@ -68,7 +68,7 @@ impl Semaphore {
 
     /// Waits until a slot is acquired.
     ///
-    /// Dropping the future leaves a session behind until its TTL ends, and that session may hold a slot. To give up
+    /// If you drop the future, the session remains until its TTL expires, and the session may hold a slot. To cancel
     /// cleanly, use [`acquire_until`](Self::acquire_until) or [`acquire_within`](Self::acquire_within).
     pub async fn acquire(&self) -> Result<Guard, LockError> {
         Ok(self.acquire_until(pending()).await?.expect("a wait without a deadline cannot time out"))
@@ -88,7 +88,8 @@ impl Semaphore {
         Ok(Some(Guard::spawn(&self.client, self.clone(), tenure, key, None)))
     }
 
-    /// Waits until a session that you manage has acquired a slot. Returns false if `cancelled` completes first.
+    /// Waits until `session` has acquired a slot. The caller manages the session. Returns false if `cancelled`
+    /// completes first.
     pub async fn wait(&self, session: &str, cancelled: impl Future<Output = ()>) -> Result<bool, LockError> {
         self.check_limit()?;
         let mut is_contender = false;
@@ -114,7 +115,8 @@ impl Semaphore {
         };
         let acquired = race(acquiring, cancelled).await;
         if is_contender && !matches!(acquired, Ok(true)) {
-            // The contender's key would outlive its session. A failure leaves only that unused key behind.
+            // Delete the contender's key, which would otherwise outlive its session. If that fails, only an unused key
+            // is left behind.
             let _ = self.release(session).await;
         }
         acquired
@@ -127,7 +129,7 @@ impl Semaphore {
         Ok((self.live_record(&read.value).is_ok_and(|record| record.holders.contains(session)), read.index))
     }
 
-    /// Releases the slot of a session that you manage, and deletes its contender key.
+    /// Releases the slot of `session`, and deletes its contender key. The caller manages the session.
     pub async fn release(&self, session: &str) -> Result<(), LockError> {
         let mut retries = Retries::new(&self.client, self.options.retries);
         loop {
@@ -161,7 +163,7 @@ impl Semaphore {
         format!("{}{name}", self.prefix)
     }
 
-    /// Reads the record after `index`. Returns it with the prefix's index.
+    /// Blocks until the prefix's index exceeds `index`, and returns the record and the new index.
     async fn read(&self, index: u64) -> Result<(LiveRecord, u64), LockError> {
         let read = while_waiting(self.client.kv().list(&self.prefix), index).indexed().await;
         let read = read.map_err(LockError::reading(LockKind::Semaphore))?;
@@ -186,7 +188,7 @@ impl Semaphore {
         Ok(LiveRecord { modify_index: entry.modify_index, limit: record.limit, holders: holders.collect() })
     }
 
-    /// Writes the record unless it has changed. Returns whether it was written.
+    /// Writes the record with check-and-set. Returns false if the stored record has changed since it was read.
     async fn write(&self, record: &LiveRecord) -> Result<bool, Error> {
         let holders = record.holders.iter().map(|holder| (holder.clone(), true)).collect();
         let value = serde_json::to_vec(&Record { limit: record.limit, holders: Some(holders) });
@@ -194,12 +196,12 @@ impl Semaphore {
         put.cas(record.modify_index).flags(SEMAPHORE_FLAGS).await
     }
 
-    /// Deletes the record unless it has changed. Returns whether it was deleted.
+    /// Deletes the record with check-and-set. Returns false if the stored record has changed since it was read.
     async fn remove(&self, record: &LiveRecord) -> Result<bool, Error> {
         self.client.kv().delete(&self.key(KEY)).cas(record.modify_index).await
     }
 
-    /// Acquires the key that shows that the session is alive.
+    /// Acquires the contender key, which shows other contenders that the session is alive.
     async fn acquire_contender_key(&self, session: &str) -> Result<(), LockError> {
         let mut retries = Retries::new(&self.client, self.options.retries);
         let put = self.client.kv().put(&self.key(session), &self.options.value).acquire(session).flags(SEMAPHORE_FLAGS);
@@ -231,9 +233,9 @@ impl Semaphore {
         self.write(&record).await.map_err(LockError::writing("update lock"))
     }
 
-    /// Makes one attempt to remove a holder from the record. Returns false if the record changed meanwhile.
+    /// Makes one attempt to remove a holder from the record. Returns false if the record was changed concurrently.
     ///
-    /// The last holder deletes the record, so that nothing remains even without a cleanup.
+    /// The last holder deletes the record, so that no key is left behind even if nobody calls `clean_up`.
     async fn remove_holder(&self, session: &str) -> Result<bool, LockError> {
         let (mut record, _) = self.read(0).await?;
         if !record.holders.remove(session) {

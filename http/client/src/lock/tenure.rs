@@ -1,4 +1,5 @@
-//! The life cycle of a contender's session: creation, renewal, detection of a loss, and destruction.
+//! The lifecycle of a contender's session: creation, renewal, detecting a lost lock, and destruction. Locks and
+//! semaphores both use it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,25 +12,27 @@ use crate::client::Client;
 use crate::endpoints::session::NewSession;
 use crate::race::race;
 
-/// The fraction of the TTL after which an unanswered renewal is retried.
+/// The divisor for the renewal timeout. One renewal request may take at most `ttl / RETRY_FRACTION`.
 const RETRY_FRACTION: u32 = 4;
 
-/// The session of one contender, from the start of its wait to the release.
+/// The session of one contender. The session starts when the contender begins to wait for a lock, and ends when the
+/// contender releases the lock.
 ///
-/// [`Guard`](crate::Guard) runs a tenure in a background task. Use this type directly to build another lock protocol, or
-/// to hold a lock without spawning.
+/// [`Guard`](crate::Guard) runs a `Tenure` in a background task. Use this type directly to build another lock protocol,
+/// or to hold a lock without spawning a task.
 #[derive(Debug)]
 pub struct Tenure {
     lease: Lease,
-    /// The index of the keys when they were last read.
+    /// The index that the last read of the keys returned.
     seen: u64,
     retries: Retries,
 }
 
 impl Tenure {
-    /// Creates a session and renews it while `wait` runs with the session's ID.
+    /// Creates a session, and calls `wait` with the session's ID. Renews the session while `wait` runs.
     ///
-    /// `wait` returns `Some` once the session holds the lock. If it returns `None` or fails, the session is destroyed.
+    /// `wait` must return `Some` once the session holds the lock. If `wait` returns `None` or fails, the session is
+    /// destroyed.
     pub async fn begin<T, E, F>(
         client: &Client,
         options: &LockOptions,
@@ -63,10 +66,10 @@ impl Tenure {
         self.lease.expiry.clone()
     }
 
-    /// Renews the session until the lock is lost or may be lost. The future can be dropped and created again.
+    /// Renews the session until the lock is lost or may be lost. This method is cancel safe.
     ///
-    /// `holds` makes a blocking read after the given index. It returns whether the session holds the lock, and the new
-    /// index. `is_transient` decides which of its errors are retried.
+    /// `holds` must run a blocking query on the given index. `holds` returns whether the session holds the lock,
+    /// together with the new index. `is_transient` decides which errors from `holds` are retried.
     pub async fn lost<E, F>(&mut self, holds: impl Fn(u64) -> F, is_transient: impl Fn(&E) -> bool)
     where
         F: Future<Output = Result<(bool, u64), E>>,
@@ -92,13 +95,13 @@ impl Tenure {
         race(lease.keep_alive(), watching).await;
     }
 
-    /// Destroys the session. If that fails, the session ends with its TTL.
+    /// Destroys the session. If that fails, the session ends when its TTL expires.
     pub async fn end(self) {
         self.lease.destroy().await;
     }
 }
 
-/// The time on the client's clock until which a session certainly outlives its TTL. Clones share the time.
+/// The earliest time at which the session's TTL can expire, on the client's clock. Clones share the value.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Expiry(Arc<AtomicU64>);
 
@@ -118,7 +121,8 @@ struct Lease {
     client: Client,
     id: String,
     ttl: Duration,
-    /// One TTL after the last successful renewal was sent. The servers cannot have restarted the TTL before that.
+    /// The earliest possible expiry, which is one TTL after the last successful renewal was sent. The session cannot
+    /// expire earlier, because the servers restarted the TTL only after the renewal was sent.
     expiry: Expiry,
     /// The time of the next renewal.
     due: Duration,
@@ -142,7 +146,8 @@ impl Lease {
         self.due = sent.saturating_add(self.ttl / 2);
     }
 
-    /// Renews the session until it has ended, or may have ended because no renewal succeeded for one TTL.
+    /// Keeps renewing the session, and returns when the session has ended. Also returns if no renewal has succeeded for
+    /// one TTL, because the session may then have ended.
     async fn keep_alive(&mut self) {
         loop {
             let end = self.expiry.get();
@@ -151,9 +156,9 @@ impl Lease {
             if sent >= end {
                 return;
             }
-            let patience = (end - sent).min(self.ttl / RETRY_FRACTION);
-            match self.client.timeout(patience, self.client.sessions().renew(&self.id)).await {
-                // A guard may already have reported the loss, which is final.
+            let request_timeout = (end - sent).min(self.ttl / RETRY_FRACTION);
+            match self.client.timeout(request_timeout, self.client.sessions().renew(&self.id)).await {
+                // The renewal came too late. A guard may already have reported the lock as lost, and that is final.
                 Some(Ok(Some(_))) if self.client.now() >= end => return,
                 Some(Ok(Some(_))) => self.renewed(sent),
                 Some(Ok(None)) => return,
@@ -163,7 +168,7 @@ impl Lease {
     }
 
     async fn destroy(self) {
-        // After a failure, the session ends with its TTL.
+        // If this fails, the session ends when its TTL expires.
         let _ = self.client.sessions().destroy(&self.id).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Change streams: assembly of updates, resumption and failures.
+//! Tests change streams: assembling updates, resuming, and failures.
 
 use lictor_client::Error;
 use lictor_client::changes::UpdateKind;

@@ -1,4 +1,4 @@
-//! Locks and semaphores under lost responses, silent agents and foreign keys.
+//! Tests locks and semaphores with lost responses, unresponsive agents, and keys that are used for something else.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ async fn a_lock_is_lost_one_ttl_after_the_last_renewal_was_sent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_is_lost_when_its_key_or_its_session_says_so() {
+async fn lock_is_lost_when_its_key_or_session_check_fails() {
     for (steps, seconds) in [
         (vec![held_by(Some("other"))], 0),
         (vec![("renew", status(404, 0, "not found"))], 7),
@@ -97,7 +97,7 @@ async fn a_lock_delay_is_polled_once_a_second() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wait_ends_with_its_session() {
+async fn waiting_fails_when_the_session_ends() {
     let (_, client) = Script::start([created(), held_by(Some("other")), ("renew", status(404, 0, "")), destroyed()]);
     assert!(matches!(client.lock("l").acquire().await, Err(LockError::SessionLost)));
 }
@@ -114,7 +114,7 @@ async fn a_semaphore_drops_holders_without_a_session() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_semaphore_refuses_foreign_records() {
+async fn semaphore_rejects_incompatible_records() {
     for (flags, value, message) in [
         (LOCK_FLAGS, "", "Existing key does not match semaphore use"),
         (SEMAPHORE_FLAGS, "x", "lock decoding failed: "),

@@ -1,4 +1,4 @@
-//! Tests of the client over a scripted transport, on tokio's paused clock.
+//! Tests the client over a scripted transport, with tokio's clock paused.
 
 mod changes;
 mod locks;

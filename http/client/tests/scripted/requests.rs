@@ -1,4 +1,4 @@
-//! Encoding, decoding, timeouts and the classification of errors.
+//! Tests request encoding, response decoding, timeouts and the classification of errors.
 
 use std::time::Duration;
 

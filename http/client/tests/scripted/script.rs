@@ -10,11 +10,11 @@ use lictor_client::transport::{Body, BoxFuture, TransportError};
 use lictor_client::{Client, Transport};
 use tokio::time::Instant;
 
-/// The scripted reaction to one request.
+/// The scripted response or failure for one request.
 pub(crate) enum Reply {
     /// A response with a status, an index and a body.
     Response(u16, u64, String),
-    /// A change stream that ends after these lines. Each byte arrives as a chunk of its own.
+    /// A change stream that ends after these lines. Each byte arrives as a separate chunk.
     Events(String),
     Unreachable,
     Interrupted,
@@ -25,20 +25,22 @@ pub(crate) fn ok(index: u64, body: impl Into<String>) -> Reply {
     Reply::Response(200, index, body.into())
 }
 
-/// Returns a response with another status.
+/// Returns a response with the given status.
 pub(crate) fn status(status: u16, index: u64, body: &str) -> Reply {
     Reply::Response(status, index, body.to_owned())
 }
 
 #[derive(Default)]
 struct State {
-    /// The unused replies, each with a text that its request line must contain.
+    /// The unused replies. Each reply is paired with a substring, and matches a request whose request line contains
+    /// that substring.
     replies: VecDeque<(&'static str, Reply)>,
-    /// Each request as `<seconds> <method> <target> <body>`.
+    /// The recorded requests, each formatted as `<seconds> <method> <target> <body>`.
     log: Vec<String>,
 }
 
-/// A request takes the first unused reply that matches it. Without one it is never answered.
+/// A transport that answers requests from a list of replies. Each request gets the first matching reply that is still
+/// unused. A request without a matching reply is never answered.
 #[derive(Clone)]
 pub(crate) struct Script {
     state: Arc<Mutex<State>>,

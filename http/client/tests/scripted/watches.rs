@@ -1,4 +1,4 @@
-//! Change detection, index handling and backoff of watches.
+//! Tests change detection, index handling and backoff in watches.
 
 use lictor_client::watch::Subject;
 
@@ -9,7 +9,7 @@ fn entry(value: &str) -> String {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unchanged_result_is_skipped_and_a_lower_index_restarts() {
+async fn unchanged_result_is_skipped_and_a_lower_index_resets_the_watch() {
     let replies = [status(404, 5, ""), status(404, 6, ""), ok(2, entry("YQ==")), ok(3, entry("Yg=="))];
     let (script, client) = Script::start(replies.map(|reply| ("", reply)));
     let mut watch = client.kv().get("k").watch();
@@ -55,7 +55,7 @@ async fn an_endpoint_without_an_index_is_polled_slowly() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rewriting_the_same_check_is_no_change() {
+async fn rewriting_the_same_check_is_not_a_change() {
     let check = |index: u64, node: &str| {
         let indexes = format!(r#""CreateIndex":{index},"ModifyIndex":{index}"#);
         ("", ok(index, format!(r#"[{{"Node":"{node}","Output":",\"CreateIndex\":1",{indexes}}}]"#)))
@@ -68,7 +68,7 @@ async fn rewriting_the_same_check_is_no_change() {
 
 #[tokio::test(start_paused = true)]
 async fn each_event_is_reported_once_even_across_a_failure() {
-    // The index of an event is the XOR of the halves of its ID.
+    // The index of an event is the XOR of the two halves of its ID.
     let events = |ids: &[u64]| {
         let all: Vec<_> =
             ids.iter().map(|id| format!(r#"{{"ID":"00000000-0000-0000-0000-{id:012}","LTime":{id}}}"#)).collect();

@@ -1,6 +1,7 @@
-//! `/v1/changes`: makes the calls of a [`ChangeStream`], and sends its events.
+//! `/v1/changes`: drives a [`ChangeStream`] by making its calls to the agent and streaming its events to the client.
 //!
-//! The connection polls the body only when it has room for more. A client that does not read therefore makes no calls.
+//! The connection polls the body only when it can send more data. A client that stops reading therefore causes no
+//! further calls.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,10 +20,10 @@ use crate::exchange::Context;
 use crate::memory::{Memory, WAIT, busy};
 use crate::response::{self, HttpResponse};
 
-/// The estimated size of a full batch as JSON.
+/// The estimated size of a full batch of events, in bytes of JSON.
 const LONG_BATCH_BYTES: usize = 2 << 20;
 
-/// Opens a stream. Fails with the response to the request if the first call fails.
+/// Starts streaming changes. If the first call fails, returns the error response instead.
 pub(crate) async fn serve(
     changes: ChangeStream,
     context: &Context,
@@ -31,7 +32,7 @@ pub(crate) async fn serve(
     let content_type = HeaderValue::from_static(changes.content_type());
     let (call, memory) = (Arc::clone(&context.call), context.memory.clone());
     let (first, changes) = next_events(changes, &call, &memory).await?;
-    // This drops a client that stops reading.
+    // Enable the write timeout, so that a client that stops reading is disconnected.
     client.note_large_answer();
 
     let rest = stream::unfold((changes, call, memory), |(changes, call, memory)| async move {
@@ -55,12 +56,12 @@ pub(crate) async fn serve(
     headers.insert(CONTENT_TYPE, content_type);
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    // Without this header, nginx holds events back in its buffer.
+    // Without this header, nginx buffers the events instead of forwarding them.
     headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
     Ok(response)
 }
 
-/// Makes the next call, and returns its events with the advanced stream.
+/// Makes the stream's next call. Returns the encoded events and the updated stream.
 async fn next_events(
     mut changes: ChangeStream,
     call: &Backend,
@@ -78,7 +79,7 @@ async fn next_events(
     Ok((Bytes::from_owner(Reserved { events, _permit: permit }), changes))
 }
 
-/// Events that count toward the memory limit for responses until they are sent.
+/// Encoded events. Until they are sent, they count toward the memory limit for responses.
 struct Reserved {
     events: Bytes,
     _permit: OwnedSemaphorePermit,

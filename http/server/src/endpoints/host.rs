@@ -44,7 +44,7 @@ fn describe() -> Value {
     })
 }
 
-/// Returns the value of a line `name: value`.
+/// Finds the first line of the form `name: value` in `text`, and returns its value.
 fn field<'t>(text: &'t str, name: &str) -> Option<&'t str> {
     text.lines()
         .filter_map(|line| line.split_once(':'))

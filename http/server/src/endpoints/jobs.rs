@@ -33,13 +33,13 @@ const FINISHED_JOBS: usize = 64;
 /// The number of lines that are buffered for a slow client. When the buffer is full, the job waits.
 const BUFFERED_LINES: usize = 256;
 
-/// Running and finished jobs of this agent's clients.
+/// The state of the running and finished jobs that this agent coordinates.
 #[derive(Clone)]
 pub(crate) struct Jobs {
     /// Whether remote execution is enabled.
     enabled: bool,
     permits: Arc<Semaphore>,
-    /// Descriptions of finished jobs, the latest at the end. At most [`FINISHED_JOBS`].
+    /// The descriptions of the last [`FINISHED_JOBS`] finished jobs, oldest first.
     ended: Arc<Mutex<VecDeque<Value>>>,
 }
 
@@ -48,7 +48,7 @@ impl Jobs {
         Self { enabled, permits: Arc::new(Semaphore::new(MAX_JOBS)), ended: Arc::default() }
     }
 
-    /// Acquires a permit for one more job.
+    /// Acquires a permit to run a job. Fails if remote execution is disabled or too many jobs are running.
     fn acquire(&self) -> Result<OwnedSemaphorePermit, Refusal> {
         if !self.enabled {
             let text = "remote execution is disabled on this agent: set \"disable_remote_exec\": false to enable it";
@@ -60,7 +60,7 @@ impl Jobs {
         })
     }
 
-    /// Returns the finished jobs, the latest first.
+    /// Returns the finished jobs, newest first.
     fn ended(&self) -> Vec<Value> {
         self.ended.lock().unwrap_or_else(PoisonError::into_inner).iter().rev().cloned().collect()
     }
@@ -110,7 +110,7 @@ pub(super) async fn start(mut exchange: Exchange<'_>, jobs: &Jobs) -> Result<Htt
     Ok(response::lines(lines))
 }
 
-/// Returns the lines that end the stream of a client whose token has lost its permission.
+/// Returns the final lines of a stream that is closed because the client's token has lost its permission.
 fn last_lines(error: &Error) -> Bytes {
     let failed = EventWriter::default().write(&CoordinatorEvent::Failed(error.to_string()));
     failed

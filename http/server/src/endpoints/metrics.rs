@@ -1,4 +1,4 @@
-//! `/v1/agent/metrics`. The process supplies the body.
+//! `/v1/agent/metrics`: returns the metrics that the host process collects.
 
 use lictor_core::api::agent::Request;
 use lictor_core::api::{Call, Error};
@@ -12,7 +12,8 @@ use crate::served::{MetricsBody, MetricsFormat};
 const PROMETHEUS: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
 
 pub(super) async fn answer(exchange: Exchange<'_>, format: MetricsFormat) -> Result<HttpResponse, HttpResponse> {
-    // Metrics need the same permission as the agent's statistics. A call with `token: None` would have the owner's privileges.
+    // Metrics need the same permission as the agent's statistics. Always pass a token, because `token: None` would run
+    // the call with the host process's privileges.
     let call = Call { token: Some(exchange.token().unwrap_or_default()), ..Call::new(Request::AgentInfo) };
     (exchange.context.call)(call).await.map_err(|error| response::failed(&error))?;
     let Some(gathering) = exchange.context.hooks.metrics(format) else {

@@ -14,7 +14,7 @@ use crate::options::Options;
 use crate::response::{self, HttpResponse};
 use crate::served::MetricsFormat;
 
-/// The state of these endpoints.
+/// The state of the snapshot and remote execution endpoints.
 pub(crate) struct Endpoints {
     snapshots: snapshot::Limits,
     jobs: jobs::Jobs,
@@ -26,7 +26,7 @@ impl Endpoints {
         Self { snapshots, jobs: jobs::Jobs::new(options.remote_exec) }
     }
 
-    /// Runs a task that has been authorized.
+    /// Runs a `ServerTask` that has already been authorized.
     pub(crate) async fn serve(
         &self,
         task: ServerTask,

@@ -16,7 +16,7 @@ use crate::response::{self, HttpResponse, Refusal};
 use lictor_api::params::Params;
 use lictor_api::text;
 
-/// Reads `?loglevel`. The default is INFO.
+/// Parses the `?loglevel` parameter, which defaults to `INFO`.
 fn level(params: &Params<'_>) -> Result<Level, Refusal> {
     let name = params.first("loglevel").map(text).unwrap_or_default().to_uppercase();
     match &*name {
@@ -40,7 +40,7 @@ pub(super) async fn reload(exchange: Exchange<'_>) -> Result<HttpResponse, HttpR
     }
 }
 
-/// Streams the log until the client closes the connection or its token loses the permission.
+/// Streams the log until the client closes the connection or the client's token loses permission to read the log.
 pub(super) fn monitor(exchange: &Exchange<'_>) -> HttpResponse {
     let level = match level(exchange.params) {
         Ok(level) => level,
@@ -53,7 +53,8 @@ pub(super) fn monitor(exchange: &Exchange<'_>) -> HttpResponse {
     response::log(shared(lines).map(io::Result::Ok))
 }
 
-/// Makes a stream `Sync`. Only one thread at a time ever polls it.
+/// Wraps a stream in a mutex to make it `Sync`. The mutex is never contended, because only one thread polls the stream
+/// at a time.
 fn shared(lines: Lines) -> impl futures_util::Stream<Item = bytes::Bytes> + Send + Sync {
     let mut lines = Mutex::new(lines);
     poll_fn(move |context| lines.get_mut().unwrap_or_else(PoisonError::into_inner).as_mut().poll_next(context))

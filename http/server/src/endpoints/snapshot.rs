@@ -1,7 +1,7 @@
 //! `/v1/snapshot`: saves and restores the whole replicated state.
 //!
-//! The state is never held in memory. A thread writes an outgoing archive into a short queue. An incoming archive is
-//! spooled to a file and verified as a whole before any of it reaches the cluster.
+//! The archive is never held in memory. For a save, a blocking thread writes the archive to a short queue. For a
+//! restore, the archive is spooled to a file and fully verified before any of it reaches the cluster.
 
 mod fetch;
 
@@ -35,25 +35,27 @@ use fetch::fetch;
 use lictor_archive as archive;
 use lictor_archive::consul::{self, LeftOut};
 
-/// The maximum numbers of concurrent saves and restores.
+/// The maximum number of concurrent saves. `RESTORES` is the corresponding limit for restores.
 const SAVES: usize = 8;
 const RESTORES: usize = 4;
-/// The size in bytes of the chunks in the outgoing queue, and the queue's length.
-const PIECE: usize = 64 << 10;
+/// The size in bytes of each chunk in the outgoing queue. `QUEUE` is the length of that queue.
+const CHUNK_BYTES: usize = 64 << 10;
 const QUEUE: usize = 16;
-/// Length of the incoming queues, from the network to the disk and from the disk to the cluster.
+/// The capacity of each queue for an incoming archive. One queue leads from the network to the disk, and the other from
+/// the disk to the cluster.
 const INBOUND_QUEUE: usize = 4;
-/// The number of bytes beyond the limit that are read and discarded, so that the client can see why its archive was rejected.
+/// The number of extra bytes to read and discard when an archive exceeds the size limit. Reading them lets the client
+/// see why its archive was rejected.
 const DISCARD_BYTES: u64 = 64 << 20;
 
-/// Limits for snapshots.
+/// The limits and the spool directory for saving and restoring snapshots.
 #[derive(Clone, Debug)]
 pub(crate) struct Limits {
-    /// The maximum size in bytes of an archive, and of the uncompressed state in it.
+    /// The maximum size of an archive in bytes. The same limit applies to the uncompressed state in the archive.
     pub(crate) bytes: u64,
-    /// Timeout for a client that neither sends nor receives.
+    /// The timeout for a client that stops sending or receiving an archive.
     pub(crate) stall: Duration,
-    /// Directory for archives that are not yet verified.
+    /// The directory that holds archives until they are verified.
     pub(crate) spool: PathBuf,
     saves: Arc<Semaphore>,
     restores: Arc<Semaphore>,
@@ -101,7 +103,7 @@ pub(super) async fn send_archive(exchange: Exchange<'_>, limits: &Limits) -> Res
 
 pub(super) async fn receive_archive(exchange: Exchange<'_>, limits: &Limits) -> Result<HttpResponse, HttpResponse> {
     let call = Arc::clone(&exchange.context.call);
-    // A template: every step replaces the request.
+    // This call is only a template for the token and datacenter. Each step replaces its request.
     let template = exchange.call(status::Request::Leader);
     if template.datacenter.is_some() {
         // Reject an unknown datacenter before reading the archive.
@@ -127,7 +129,7 @@ pub(super) async fn receive_archive(exchange: Exchange<'_>, limits: &Limits) -> 
     Ok(restore_file(file, limits, generation, template, &call).await)
 }
 
-/// Aborts a restore when it is dropped, unless it was disarmed.
+/// A guard that aborts a restore when dropped, unless the guard has been disarmed.
 struct AbortOnDrop(Option<(Backend, Call)>);
 
 impl Drop for AbortOnDrop {
@@ -142,7 +144,7 @@ impl Drop for AbortOnDrop {
     }
 }
 
-/// Returns an index that is at least that of the last restore.
+/// Returns a current log index. The index is at least as high as that of the last restore.
 async fn current_generation(template: &Call, call: &Backend) -> Result<Index, Error> {
     // This read requires no permission.
     let request = session::Request::Info { id: Uuid::nil().to_string(), read: ReadOptions::default() }.into();
@@ -152,11 +154,12 @@ async fn current_generation(template: &Call, call: &Backend) -> Result<Index, Er
     }
 }
 
-/// State to be sent as an archive.
+/// The source of the state for an outgoing archive.
 enum State {
-    /// The state of this server.
+    /// This server's own state.
     Own(Image),
-    /// The state downloaded from another server into `file`: `size` bytes, up to the log entry with `index` and `term`.
+    /// A state that was downloaded from another server. The state is stored in `file` and is `size` bytes long. `index`
+    /// and `term` identify the last log entry that it covers.
     Fetched { index: Index, term: Term, size: u64, file: Arc<File> },
 }
 
@@ -173,16 +176,16 @@ impl State {
     }
 }
 
-/// Returns the response that streams the archive of a state.
+/// Returns a response that streams the state as an archive.
 fn send(read: Read<State>, limits: &Limits, permit: OwnedSemaphorePermit) -> HttpResponse {
     let (sender, mut queue) = mpsc::channel(QUEUE);
-    let mut out = Outbound { piece: BytesMut::new(), queue: sender, stall: limits.stall, runtime: Handle::current() };
+    let mut out = Outbound { chunk: BytesMut::new(), queue: sender, stall: limits.stall, runtime: Handle::current() };
     let Read { meta, value: state } = read;
     spawn_blocking(move || {
         let written = state.write(&mut out).and_then(|()| out.end());
         if let Err(error) = written {
             warn!("http: failed to send a snapshot: {error}");
-            // This fails if the client has disconnected or stalled, in which case it cannot be notified.
+            // Sending fails if the client has disconnected or stalled. Such a client cannot be notified.
             let _ = out.queue.try_send(Err(error));
         }
         drop(permit);
@@ -190,7 +193,7 @@ fn send(read: Read<State>, limits: &Limits, permit: OwnedSemaphorePermit) -> Htt
     // `Ok(None)` marks the end. If the queue closes without this marker, the archive is truncated.
     let pieces = futures_util::stream::poll_fn(move |context| {
         queue.poll_recv(context).map(|next| match next {
-            Some(Ok(Some(piece))) => Some(Ok(piece)),
+            Some(Ok(Some(chunk))) => Some(Ok(chunk)),
             Some(Ok(None)) => None,
             Some(Err(error)) => Some(Err(error)),
             None => Some(Err(io::Error::other("the snapshot transfer was interrupted"))),
@@ -199,17 +202,17 @@ fn send(read: Read<State>, limits: &Limits, permit: OwnedSemaphorePermit) -> Htt
     response::stream(&meta, "application/x-gzip", pieces)
 }
 
-/// A blocking writer into the queue of outgoing chunks.
+/// A blocking `Write` implementation that sends chunks to the outgoing queue.
 struct Outbound {
-    piece: BytesMut,
+    chunk: BytesMut,
     queue: mpsc::Sender<io::Result<Option<Bytes>>>,
     stall: Duration,
     runtime: Handle,
 }
 
 impl Outbound {
-    fn push(&self, piece: Option<Bytes>) -> io::Result<()> {
-        let pushed = self.runtime.block_on(timeout(self.stall, self.queue.send(Ok(piece))));
+    fn push(&self, chunk: Option<Bytes>) -> io::Result<()> {
+        let pushed = self.runtime.block_on(timeout(self.stall, self.queue.send(Ok(chunk))));
         match pushed {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the client disconnected")),
@@ -225,19 +228,19 @@ impl Outbound {
 
 impl Write for Outbound {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.piece.extend_from_slice(bytes);
-        if self.piece.len() >= PIECE {
+        self.chunk.extend_from_slice(bytes);
+        if self.chunk.len() >= CHUNK_BYTES {
             self.flush()?;
         }
         Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        if self.piece.is_empty() {
+        if self.chunk.is_empty() {
             return Ok(());
         }
-        let piece = self.piece.split().freeze();
-        self.push(Some(piece))
+        let chunk = self.chunk.split().freeze();
+        self.push(Some(chunk))
     }
 }
 
@@ -247,23 +250,23 @@ async fn spool(mut body: Body<'_>, announced: Announced, limits: &Limits) -> Res
     if announced.length.is_some_and(|length| length > limit.saturating_add(DISCARD_BYTES)) {
         return Err(refused(&archive::Error::TooLarge { limit }));
     }
-    let (sender, file) = keep(limits.spool.clone());
+    let (sender, file) = spawn_spooler(limits.spool.clone());
     let mut total = 0;
     loop {
         let Ok(next) = timeout(limits.stall, body.next()).await else {
             return Err(request_body::stalled().into_response());
         };
-        let piece = match next {
+        let chunk = match next {
             None => break,
             Some(Err(error)) => return Err(request_body::broken(&error).into_response()),
-            Some(Ok(piece)) => piece,
+            Some(Ok(chunk)) => chunk,
         };
-        total += piece.len() as u64;
+        total += chunk.len() as u64;
         if total > limit.saturating_add(DISCARD_BYTES) {
             break;
         }
         // A closed queue means that writing the file failed. That error is returned below.
-        if total <= limit && sender.send(piece).await.is_err() {
+        if total <= limit && sender.send(chunk).await.is_err() {
             break;
         }
     }
@@ -271,17 +274,17 @@ async fn spool(mut body: Body<'_>, announced: Announced, limits: &Limits) -> Res
     if total > limit {
         return Err(refused(&archive::Error::TooLarge { limit }));
     }
-    flatten(file.await).map_err(|error| not_kept(limits, &error))
+    flatten(file.await).map_err(|error| spool_failed(limits, &error))
 }
 
 /// Spawns a task that writes the chunks from a channel to an anonymous temporary file. The task returns the file once the sender is
 /// dropped.
-fn keep(directory: PathBuf) -> (mpsc::Sender<Bytes>, JoinHandle<io::Result<File>>) {
+fn spawn_spooler(directory: PathBuf) -> (mpsc::Sender<Bytes>, JoinHandle<io::Result<File>>) {
     let (sender, mut queue) = mpsc::channel::<Bytes>(INBOUND_QUEUE);
     let file = spawn_blocking(move || {
         let mut file = tempfile::tempfile_in(directory)?;
-        while let Some(piece) = queue.blocking_recv() {
-            file.write_all(&piece)?;
+        while let Some(chunk) = queue.blocking_recv() {
+            file.write_all(&chunk)?;
         }
         file.rewind()?;
         Ok(file)
@@ -290,7 +293,7 @@ fn keep(directory: PathBuf) -> (mpsc::Sender<Bytes>, JoinHandle<io::Result<File>
 }
 
 /// Returns the error response for a snapshot that cannot be spooled to disk.
-fn not_kept(limits: &Limits, error: &io::Error) -> HttpResponse {
+fn spool_failed(limits: &Limits, error: &io::Error) -> HttpResponse {
     let text = format!("cannot write the snapshot to a temporary file in {}: {error}", limits.spool.display());
     Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, text).into_response()
 }
@@ -360,8 +363,8 @@ async fn restore_file(
     }
 }
 
-/// Verifies an archive, after converting it if it is Consul's. Returns the metadata, the file in Lictor's format, and what the conversion
-/// omitted.
+/// Verifies an archive. An archive in Consul's format is converted first. Returns the metadata, the file in Lictor's
+/// format, and the items that the conversion omitted.
 fn verified(mut file: File, limit: u64, spool: &Path) -> Result<(archive::Meta, File, LeftOut), archive::Error> {
     let is_consuls = consul::is_one(BufReader::new(&file));
     file.rewind().map_err(archive::Error::Io)?;
@@ -380,7 +383,7 @@ fn random_id() -> io::Result<Uuid> {
     Ok(uuid::Builder::from_random_bytes(bytes).into_uuid())
 }
 
-/// Sends the state of a verified archive to the cluster, step by step.
+/// Sends the state from a verified archive to the cluster in chunks, and then finishes the restore.
 async fn feed(
     file: File,
     limit: u64,
@@ -389,9 +392,9 @@ async fn feed(
     let failed = |error: Error| response::failed(&error);
     let (sender, mut queue) = mpsc::channel::<Bytes>(INBOUND_QUEUE);
     let reading = spawn_blocking(move || {
-        Ok(archive::read(BufReader::new(file), limit, |piece| {
-            let piece = Bytes::copy_from_slice(piece);
-            sender.blocking_send(piece).map_err(|_| "the restore was aborted".to_owned())
+        Ok(archive::read(BufReader::new(file), limit, |chunk| {
+            let chunk = Bytes::copy_from_slice(chunk);
+            sender.blocking_send(chunk).map_err(|_| "the restore was aborted".to_owned())
         }))
     });
     let mut number = 0;

@@ -1,4 +1,5 @@
-//! The pages for tokens, policies and roles. Screens get shared, so a secret is shown only once, when its token is created.
+//! Renders the pages for ACL tokens, policies and roles. A token's secret is shown only once, when the token is
+//! created. Other pages hide it because the user may be sharing their screen.
 
 mod edit;
 mod effective;
@@ -16,12 +17,12 @@ use super::forms::hidden;
 use super::place::{Page, Place, Records};
 use super::reader::{Failure, Reader};
 use super::widgets::{
-    Content, Paged, ROWS, Row, Search, clip, confirmed, fact, heading, link, list, more, name, nothing, search_field,
-    table, tags, time, unread,
+    Content, Paged, ROWS, Row, Search, clip, confirmed, fact, heading, link, list, load_error, more, name, nothing,
+    search_field, table, tags, time,
 };
 pub(super) use edit::{delete, form_page, save};
 
-/// The maximum number of bytes of rules that are shown.
+/// The maximum number of bytes of ACL rules to display.
 const RULES_BYTES: usize = 128 << 10;
 
 /// A token, policy or role as shown in a list.
@@ -42,7 +43,8 @@ impl Summary {
     }
 }
 
-/// Renders the `opened` record, or else the list of one kind of record.
+/// Renders the ACL record with the ID `opened`. If `opened` is `None`, renders the list of all records of the kind
+/// `records`.
 pub(super) async fn page(reader: &Reader<'_>, records: Records, opened: Option<Uuid>) -> Result<Content, Failure> {
     let (place, search) = (reader.place, Search::of(reader.place));
     if !reader.visitor.ui.has_access_control {
@@ -119,8 +121,10 @@ fn buttons(place: &Place, records: Records, id: Uuid) -> Markup {
         Records::Tokens => {
             "Every request with this token will be rejected, including yours if you are signed in with it."
         }
-        Records::Policies => "All tokens and roles that use this policy lose its rules, including its denials.",
-        Records::Roles => "All tokens that have this role lose its rules, including its denials.",
+        Records::Policies => {
+            "All tokens and roles that use this policy will lose the policy's rules, including its deny rules."
+        }
+        Records::Roles => "All tokens that have this role will lose the role's rules, including its deny rules.",
     };
     html! {
         div.actions {
@@ -188,7 +192,7 @@ fn summaries(all: &acl::Records) -> Vec<Summary> {
     summaries
 }
 
-/// Renders the record with `id`, and the tokens and roles that link to it.
+/// Renders the ACL record with the given `id`, along with the tokens and roles that link to the record.
 async fn record(reader: &Reader<'_>, all: &acl::Records, id: Uuid) -> Result<Content, Failure> {
     let place = reader.place;
     let (found, missing, users) = match all {
@@ -208,7 +212,7 @@ async fn record(reader: &Reader<'_>, all: &acl::Records, id: Uuid) -> Result<Con
     let Some(mut content) = found else { return Ok(Content::missing(missing)) };
     if let Some((grants, own)) = sources_of(all, id) {
         let effective = effective::render(reader, &grants, own).await;
-        content.body = html! { (content.body) (effective.unwrap_or_else(|failure| unread(&failure))) };
+        content.body = html! { (content.body) (effective.unwrap_or_else(|failure| load_error(&failure))) };
     }
     for query in users {
         let users = summaries(&reader.records(query).await?);
@@ -220,7 +224,8 @@ async fn record(reader: &Reader<'_>, all: &acl::Records, id: Uuid) -> Result<Con
     Ok(content)
 }
 
-/// Returns the grants of the token or role `id`, and the rules that a legacy token has by itself.
+/// Returns the grants of the token or role `id`. For a token, also returns the legacy rules that are stored in the
+/// token itself.
 fn sources_of(all: &acl::Records, id: Uuid) -> Option<(Grants, Option<RuleSet>)> {
     match all {
         acl::Records::Roles(roles) => Some((roles.iter().find(|role| role.id == id)?.grants.clone(), None)),
@@ -245,7 +250,7 @@ fn token(place: &Place, token: &Token) -> Content {
             @if token.kind == Kind::Management { (fact("Type", "management (unrestricted access)")) }
             @if let Some(details) = &token.details {
                 (fact("Valid in", name(details.local_to.as_deref().map_or("all datacenters", |only| {
-                    if only.is_empty() { "the datacenter that created it" } else { only }
+                    if only.is_empty() { "the datacenter where the token was created" } else { only }
                 }))))
                 @if !details.created.is_zero() { (fact("Created", time_of_day(details.created))) }
                 (fact("Expires", details.expires.map_or_else(|| html! { "never" }, time_of_day)))

@@ -1,7 +1,8 @@
-//! Actions on nodes, service instances, servers and members: the buttons, and the calls that they make.
+//! Renders the buttons for actions on nodes, service instances, servers and members, and performs those actions.
 //!
-//! A running agent owns its registrations and undoes other changes to them in the catalog. The available actions therefore depend on
-//! the [`Owner`] of a node, which is determined again when the form is submitted.
+//! A running agent owns its registrations. If anyone else changes them in the catalog, the agent reverts the change.
+//! The available actions therefore depend on the node's [`Owner`]. The owner is checked again when the form is
+//! submitted.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use super::reader::{Failure, Reader, Visitor};
 use super::widgets::{Content, confirmed, name};
 use crate::response::Refusal;
 
-/// The party that keeps a node's registrations up to date.
+/// The component that keeps a node's registrations up to date.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Owner {
     /// The agent that serves the UI.
@@ -47,7 +48,7 @@ impl Owner {
 /// A node, or one service instance on the node.
 struct Target {
     node: String,
-    /// The ID of the instance; empty for the node itself.
+    /// The service instance's ID, or an empty string if the target is the node itself.
     service: String,
 }
 
@@ -90,7 +91,7 @@ impl Target {
         confirmed(reader.place, "Start maintenance", &effect, &fields)
     }
 
-    /// Renders the commands to run on the agent that owns the target.
+    /// Renders the CLI commands for this target. The user can run them on the agent that owns the target.
     fn instructions(&self) -> Markup {
         let service = format!("'{}'", name(&self.service).replace('\'', r"'\''"));
         html! {
@@ -115,7 +116,7 @@ impl Target {
     }
 }
 
-/// Renders the actions on a node. `checks` are the node's checks.
+/// Renders the action buttons for a node. `checks` are the node's health checks.
 pub(super) fn of_node(reader: &Reader<'_>, node: &Node, checks: &[Arc<Check>]) -> Markup {
     let target = Target { node: node.name.clone(), service: String::new() };
     match Owner::of(reader.visitor, &node.name, checks) {
@@ -136,7 +137,8 @@ pub(super) fn of_node(reader: &Reader<'_>, node: &Node, checks: &[Arc<Check>]) -
     }
 }
 
-/// Renders the actions on a service instance. The servers' own service has none, because the leader maintains it.
+/// Renders the action buttons for a service instance. The built-in server service has no actions, because the leader
+/// maintains it.
 pub(super) fn of_instance(reader: &Reader<'_>, instance: &Instance) -> Markup {
     if instance.service.id == SERVER_SERVICE {
         return html! {};
@@ -158,7 +160,8 @@ pub(super) fn of_instance(reader: &Reader<'_>, instance: &Instance) -> Markup {
     }
 }
 
-/// Renders the button that transfers leadership to a server, if the server can take it.
+/// Renders the button that transfers leadership to `server`, if that server is a healthy voter and not already the
+/// leader.
 pub(super) fn of_server(reader: &Reader<'_>, server: &ServerHealth) -> Markup {
     if server.leader || !server.voter || !server.healthy {
         return html! {};
@@ -169,15 +172,15 @@ pub(super) fn of_server(reader: &Reader<'_>, server: &ServerHealth) -> Markup {
     confirmed(reader.place, "Make leader", &effect, &fields)
 }
 
-/// Renders the button that forces a member to leave, if the member has failed.
+/// Renders a button that forces a failed member to leave. Renders nothing for other members.
 pub(super) fn of_member(reader: &Reader<'_>, member: &Member) -> Markup {
     html! { @if member.status == MemberStatus::Failed { (force_leave_button(reader, &member.name)) } }
 }
 
 fn force_leave_button(reader: &Reader<'_>, node: &str) -> Markup {
     let effect = format!(
-        "This marks {} as left and removes it and its services from the catalog. A server also loses its vote. The agent \
-         can join again later.",
+        "This sets the status of {} to “left” and removes the node and its services from the catalog. If the node is \
+         a server, it also loses its vote. The agent can join again later.",
         name(node)
     );
     confirmed(reader.place, "Force to leave", &effect, &html! { (hidden("do", "leave")) (hidden_name("node", node)) })
@@ -215,7 +218,7 @@ pub(super) async fn submit(visitor: Visitor<'_>, form: &Form<'_>) -> Result<Subm
     Ok(result.map_or_else(|failure| forms::failed(what, &failure), |()| then))
 }
 
-/// Shows the form that starts maintenance again, with the reason that the user typed.
+/// Renders the maintenance form again after a failure, preserving the reason that the user typed.
 fn keep_reason(visitor: Visitor<'_>, target: &Target, reason: &str, failure: &Failure) -> Submitted {
     let fields = html! {
         (target.fields("pause"))
@@ -229,14 +232,20 @@ fn keep_reason(visitor: Visitor<'_>, target: &Target, reason: &str, failure: &Fa
 
 async fn force_leave(visitor: Visitor<'_>, node: String) -> Result<(), Failure> {
     if !visitor.is_local() {
-        return Err(conflict(format!("only an agent in {} can do this: use its web UI", visitor.place.datacenter)));
+        return Err(conflict(format!(
+            "only an agent in the datacenter {} can force this member to leave: use the web UI of an agent there",
+            visitor.place.datacenter
+        )));
     }
     let members = Reader::new(visitor).members(false).await?;
     let Some(member) = members.into_iter().find(|member| member.name.eq_ignore_ascii_case(&node)) else {
-        return Err(conflict(format!("{} is not a member, or your token is not allowed to read it", name(&node))));
+        return Err(conflict(format!(
+            "{} is not a cluster member, or your token is not allowed to read it",
+            name(&node)
+        )));
     };
     if member.status == MemberStatus::Alive {
-        return Err(conflict(format!("{} is alive and would join again at once: stop its agent first", name(&node))));
+        return Err(conflict(format!("{} is alive and would rejoin immediately: stop its agent first", name(&node))));
     }
     forms::apply(visitor, agent::Request::ForceLeave { node: member.name, prune: false }.into()).await
 }
@@ -277,7 +286,7 @@ async fn deregister(visitor: Visitor<'_>, target: &Target) -> Result<(), Failure
         (Owner::Catalog, id) => target.deregistration(id, String::new()),
         (_, id) if id.is_empty() => {
             return Err(conflict(
-                "the node has an agent, so it would be registered again: have the agent leave instead",
+                "the node's agent would register the node again: run lictor leave on that node instead",
             ));
         }
         (Owner::ThisAgent, id) => agent::Request::DeregisterService { id }.into(),
@@ -294,7 +303,7 @@ async fn maintain(visitor: Visitor<'_>, target: &Target, enable: bool, reason: &
             agent::Request::ServiceMaintenance { id: service.id.clone(), enable, reason }.into()
         }
         (Owner::Catalog, _) if !enable => target.deregistration(String::new(), target.maintenance_check()),
-        // Without an agent, maintenance is the same critical check, written directly to the catalog.
+        // The node has no agent, so write the critical maintenance check directly to the catalog.
         (Owner::Catalog, service) => {
             let check = Check {
                 node: node.name.clone(),
@@ -308,7 +317,12 @@ async fn maintain(visitor: Visitor<'_>, target: &Target, enable: bool, reason: &
             let registration = Registration { node: Node::clone(&node), service: None, checks: vec![check] };
             catalog::Request::RegisterKeepingNode(Box::new(registration)).into()
         }
-        _ => return Err(conflict(format!("the agent on {} has failed: start it first", name(&target.node)))),
+        _ => {
+            return Err(conflict(format!(
+                "the agent on {} has failed: restart that agent, then try again",
+                name(&target.node)
+            )));
+        }
     };
     forms::apply(visitor, request).await
 }

@@ -1,4 +1,4 @@
-//! The activity page: the recent events that a server has recorded.
+//! Renders the activity page, which lists the recent events that a server has recorded.
 
 use lictor_api::text;
 use lictor_core::api::activity::{Activity, Event, Kind, Subject};
@@ -9,7 +9,7 @@ use super::place::{Page, Place};
 use super::reader::{Failure, Reader};
 use super::widgets::{Content, Paged, Search, epoch_time, link, nothing, search_field};
 
-/// The values of `?state=`, with their labels and the events that they select.
+/// The filters for `?state=`. Each entry holds the parameter value, the label, and the event subject to select.
 const SUBJECTS: [(&str, &str, Option<Subject>); 6] = [
     ("", "All", None),
     ("leader", "Leader", Some(Subject::Leader)),
@@ -45,10 +45,10 @@ pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
     Ok(Content::new("Activity", &body))
 }
 
-/// Renders the period that the record covers.
+/// Renders a sentence that says which time period the events cover.
 fn scope(activity: &Activity) -> Markup {
     html! {
-        "The latest events that one server has recorded since it started"
+        "The latest events that one server has recorded since that server started"
         @if let Some(since) = activity.recorded_since { " (" (epoch_time(since)) ")" } "."
     }
 }
@@ -69,7 +69,8 @@ pub(super) fn events(place: &Place, events: &[Event]) -> Markup {
     }
 }
 
-/// Returns the status that an event leads to, if it concerns health, and the event as a sentence.
+/// Describes an event. Returns the health status after the event, and a sentence about the event. The status is `None`
+/// if the event is not about health.
 fn describe(place: &Place, event: &Event) -> (Option<Status>, Markup) {
     let node = link(&place.node(&event.node), &event.node);
     let owner = html! {

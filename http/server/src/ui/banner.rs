@@ -1,4 +1,5 @@
-//! The status banner at the top of each page. It shows whether writes work, and whether losing one more server would stop them.
+//! Renders the status banner at the top of each page. The banner shows whether writes are working, and whether losing
+//! one more server would stop them.
 
 use std::net::SocketAddr;
 use std::time::SystemTime;
@@ -15,12 +16,14 @@ use super::widgets::{count, link, more, name, time};
 /// The maximum number of servers that the banner names.
 const NAMED: usize = 3;
 
-/// Renders the banner, repeatedly if the request is a long poll.
+/// The banner renderer. It keeps state because a long poll renders the banner repeatedly.
 pub(super) struct Banner<'b> {
     visitor: Visitor<'b>,
-    /// Whether to query autopilot. Cleared after the token is denied, because each denied call costs the leader time.
+    /// Whether to query autopilot. This flag is cleared once the token has been denied access, because each denied call
+    /// wastes time on the leader.
     may_ask_autopilot: bool,
-    /// Whether the last verdict was that writes have stopped. An outage is styled differently from a warning about one.
+    /// Whether the last status check found that writes have stopped. The banner styles such an outage differently from
+    /// a warning.
     has_stopped: bool,
 }
 
@@ -39,7 +42,7 @@ impl<'b> Banner<'b> {
 
     pub(super) async fn render(&mut self) -> Markup {
         let reader = Reader::new(self.visitor);
-        let (Verdict { status, finding, consequence }, culprits) = self.judge(&reader).await;
+        let (Verdict { status, finding, consequence }, culprits) = self.assess(&reader).await;
         html! {
             p.banner.(status.class()).stopped[self.has_stopped] {
                 span.icon.(status.class()) aria-hidden="true" {} " " strong { (finding) } " " (consequence)
@@ -54,8 +57,8 @@ impl<'b> Banner<'b> {
         }
     }
 
-    /// Returns the verdict and a description of each unhealthy server.
-    async fn judge(&mut self, reader: &Reader<'_>) -> (Verdict, Vec<Markup>) {
+    /// Returns the banner's status and text, and a description of each unhealthy server.
+    async fn assess(&mut self, reader: &Reader<'_>) -> (Verdict, Vec<Markup>) {
         self.has_stopped = false;
         let (finding, consequence) = match reader.leader().await {
             Err(_) if !self.visitor.is_local() => {
@@ -81,7 +84,7 @@ impl<'b> Banner<'b> {
         };
         self.has_stopped = true;
         let failed = servers_in_pool(reader).await.into_iter().filter(|server| server.status == MemberStatus::Failed);
-        let culprits = failed.map(|server| silent(&server)).collect();
+        let culprits = failed.map(|server| not_responding(&server)).collect();
         (
             Verdict { status: Status::Critical, finding: finding.to_owned(), consequence: consequence.to_owned() },
             culprits,
@@ -92,7 +95,7 @@ impl<'b> Banner<'b> {
 fn by_autopilot(health: &Health) -> (Verdict, Vec<Markup>) {
     let unhealthy: Vec<_> = health.servers.iter().filter(|server| !server.healthy).collect();
     let culprits =
-        unhealthy.iter().map(|server| html! { (name(&server_name(server))) ", " (ailment(server)) }).collect();
+        unhealthy.iter().map(|server| html! { (name(&server_name(server))) ", " (describe_problem(server)) }).collect();
     let mut verdict = Verdict::of(health.servers.len(), unhealthy.len(), health.writes(), health.failure_tolerance);
     if let Some(cause) = &health.write_failure {
         verdict.consequence = format!("Writes are failing: {cause}.");
@@ -100,7 +103,8 @@ fn by_autopilot(health: &Health) -> (Verdict, Vec<Markup>) {
     (verdict, culprits)
 }
 
-/// Derives the verdict from the voters' gossip status, which needs no `operator` rule. Gossip cannot tell whether writes work.
+/// Derives the banner's status and text from the gossip status of the voters. This needs no `operator` permission, but
+/// gossip does not show whether writes are working.
 async fn by_gossip(reader: &Reader<'_>) -> (Verdict, Vec<Markup>) {
     let (voters, servers) = tokio::join!(reader.voters(), servers_in_pool(reader));
     let member_at = |address: &SocketAddr| {
@@ -111,7 +115,7 @@ async fn by_gossip(reader: &Reader<'_>) -> (Verdict, Vec<Markup>) {
     let members = voters.ok().and_then(|voters| voters.iter().map(member_at).collect::<Option<Vec<_>>>());
     let members = members.unwrap_or_default();
     let lost: Vec<_> =
-        members.iter().filter(|member| member.status != MemberStatus::Alive).map(|m| silent(m)).collect();
+        members.iter().filter(|member| member.status != MemberStatus::Alive).map(|m| not_responding(m)).collect();
     let (status, finding) = match (lost.len(), members.len()) {
         (0, _) => (Status::Unchecked, "The cluster has a leader.".to_owned()),
         (down, all) => {
@@ -120,12 +124,14 @@ async fn by_gossip(reader: &Reader<'_>) -> (Verdict, Vec<Markup>) {
             (if has_spare { Status::Warning } else { Status::Critical }, finding)
         }
     };
-    let consequence = "To see whether writes are working, use a token with operator = \"read\".".to_owned();
+    let consequence =
+        "To see whether writes are working, use a token that has the ACL rule operator = \"read\".".to_owned();
     (Verdict { status, finding, consequence }, lost)
 }
 
 impl Verdict {
-    /// Builds the verdict from autopilot's report on a cluster of `servers` servers, of which `unhealthy` are unhealthy.
+    /// Builds the verdict from autopilot's report. `servers` is the total number of servers, and `tolerance` is the
+    /// number of further failures that the cluster can survive.
     fn of(servers: usize, unhealthy: usize, writes: Writes, tolerance: usize) -> Self {
         let finding = match (servers, unhealthy) {
             (1, 0) => "The cluster has one server.".to_owned(),
@@ -164,7 +170,7 @@ async fn servers_in_pool(reader: &Reader<'_>) -> Vec<Member> {
     reader.members(false).await.unwrap_or_default().into_iter().filter(is_server).collect()
 }
 
-fn silent(server: &Member) -> Markup {
+fn not_responding(server: &Member) -> Markup {
     html! { (name(&server.name)) " is not responding" }
 }
 
@@ -172,7 +178,7 @@ pub(super) fn is_server(member: &Member) -> bool {
     member.tags.get("role").is_some_and(|role| role == "consul")
 }
 
-/// Returns a server's Raft address.
+/// Returns a server's raft address from its gossip tags.
 pub(super) fn raft_address(server: &Member) -> Option<SocketAddr> {
     Some(SocketAddr::new(server.address, server.tags.get("port")?.parse().ok()?))
 }
@@ -181,11 +187,11 @@ fn server_name(server: &ServerHealth) -> String {
     server.node.clone().unwrap_or_else(|| server.address.to_string())
 }
 
-/// Renders why autopilot considers a server unhealthy, and since when.
-pub(super) fn ailment(server: &ServerHealth) -> Markup {
+/// Renders the reason why autopilot considers a server unhealthy, and the time at which the problem began.
+pub(super) fn describe_problem(server: &ServerHealth) -> Markup {
     let what = server.problem.map_or_else(|| "not healthy".to_owned(), |problem| problem.to_string());
     let since = SystemTime::now().checked_sub(server.stable_for).unwrap_or(SystemTime::UNIX_EPOCH);
-    // A new leader starts to count when it is elected, so the problem may be older.
+    // A new leader measures this time from its election, so the problem may be older.
     html! { (what) " since " (time(since)) " or earlier" }
 }
 
@@ -194,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn verdict_follows_the_quorum_of_voters() {
+    fn verdict_reflects_the_failure_tolerance() {
         for (servers, unhealthy, writes, tolerance, status, consequence) in [
             (1, 0, Writes::Working, 0, Status::Unchecked, "Writes work, but will stop if this server fails."),
             (2, 0, Writes::Working, 0, Status::Warning, "Writes work, but will stop if one server fails."),

@@ -1,5 +1,6 @@
-//! Applies `http_config.block_endpoints` to the web UI. Pages and forms call the agent directly, so each call is judged by the API
-//! endpoint that would make the same call.
+//! Applies `http_config.block_endpoints` to the web UI. Pages and forms bypass the HTTP API and call the agent
+//! directly. This module therefore maps each call to the equivalent API endpoint, and checks whether that endpoint is
+//! blocked.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use uuid::Uuid;
 
 use crate::backend::Backend;
 
-/// Returns a backend that rejects the calls of blocked endpoints.
+/// Returns a backend that rejects calls whose API endpoint is blocked.
 pub(super) fn restrict(call: &Backend, restrictions: &Restrictions) -> Backend {
     let (call, restrictions) = (Arc::clone(call), restrictions.clone());
     if restrictions.is_empty() {
@@ -29,8 +30,8 @@ pub(super) fn restrict(call: &Backend, restrictions: &Restrictions) -> Backend {
     restricted
 }
 
-/// Returns whether the endpoint of a request is open. A request without a known endpoint is rejected, so that a new page cannot bypass
-/// the setting.
+/// Returns whether the API endpoint for `request` is allowed. A request without a known endpoint is rejected, so that a
+/// newly added page cannot bypass the setting.
 fn allows(restrictions: &Restrictions, request: &Request) -> bool {
     let is_open = |route: &str, name: &[u8]| !restrictions.blocks(&[&b"/v1/"[..], route.as_bytes(), name].concat());
     match request {
@@ -52,7 +53,7 @@ fn allows(restrictions: &Restrictions, request: &Request) -> bool {
     }
 }
 
-/// Returns the path below `/v1/acl/` for a request. Returns `None` if the UI does not make such requests.
+/// Returns the path under `/v1/acl/` that corresponds to `request`, or `None` if the UI does not make such requests.
 fn acl_path(request: &acl::Request) -> Option<String> {
     let (route, id) = match request {
         acl::Request::Query { query, .. } => match query {
@@ -79,7 +80,8 @@ fn acl_path(request: &acl::Request) -> Option<String> {
     Some(if id.is_nil() { route.to_owned() } else { format!("{route}/{id}") })
 }
 
-/// Returns the route and the name in the path of the endpoint for a request. Returns `None` if the UI does not make such requests.
+/// Returns the API route that corresponds to `request`, and the object name at the end of its path. Returns `None` if
+/// the UI does not make such requests.
 fn endpoint(request: &Request) -> Option<(&'static str, &[u8])> {
     let (route, name): (_, &str) = match request {
         Request::Kv(
@@ -92,7 +94,7 @@ fn endpoint(request: &Request) -> Option<(&'static str, &[u8])> {
             | kv::Request::Keys { prefix: key, .. },
         ) => return Some(("kv/", &key[..])),
         Request::Kv(kv::Request::PutWithTtl(put)) => return Some(("kv/", &put.key[..])),
-        // The UI's clock reads only the index.
+        // The UI's clock sends an empty transaction, which reads only the index.
         Request::Txn(txn) if txn.ops.is_empty() => ("", ""),
         // `Reader::activity` removes the events of blocked endpoints.
         Request::Operator(operator::Request::Activity { .. }) => ("", ""),

@@ -1,8 +1,8 @@
-//! Maps log indexes to wall-clock times.
+//! Maps log indexes to wall-clock times, so that pages can show when an object changed.
 //!
-//! The store has no timestamps: a check, a key or a session only has the index of its last change. The UI therefore samples the latest
-//! index every second, and records when it first saw each index. Samples are thinned out in proportion to their age, so that a year takes a
-//! few thousand samples.
+//! The store has no timestamps: a check, a key or a session has only the index of its last change. The UI therefore
+//! samples the latest index every second, and records when it first saw each index. Older samples are progressively
+//! merged, so that a year needs only a few thousand samples.
 
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
@@ -17,20 +17,22 @@ use crate::backend::Backend;
 /// The sampling interval.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// The longest gap in sampling after which a new index still gets an exact time instead of an upper bound.
+/// The maximum sampling gap for exact times. If the gap since the previous sample is longer, the time of a new index is
+/// only an upper bound.
 const LONGEST_GAP: Duration = Duration::from_secs(5);
 
-/// The number of samples at which thinning starts.
+/// The maximum number of samples. When it is reached, old samples are merged.
 const MAX_SAMPLES: usize = 8192;
 
-/// Thinning merges two samples if their distance is at most the older one's age divided by this.
+/// The precision of merged samples. Two samples are merged only if the gap between them is at most `age / PRECISION`,
+/// where `age` is the age of the older sample.
 const PRECISION: u32 = 256;
 
-/// The time of an event.
+/// The exact or approximate time of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Moment {
     At(SystemTime),
-    /// An upper bound: the event happened at or before this time, while no samples were being taken.
+    /// An upper bound. The event happened at or before this time, during a gap in sampling.
     Before(SystemTime),
 }
 
@@ -41,7 +43,7 @@ impl Moment {
     }
 }
 
-/// The times at which the local datacenter reached its indexes.
+/// A record of when the local datacenter reached each log index.
 pub(super) struct Clock {
     started: Once,
     samples: Mutex<Samples>,
@@ -49,9 +51,10 @@ pub(super) struct Clock {
 
 #[derive(Default)]
 struct Samples {
-    /// Indexes in ascending order. A sample's time applies to every index after the previous sample, up to its own.
+    /// The samples in ascending index order. Each sample gives the time for a range of indexes. The range starts after
+    /// the previous sample's index and ends with this sample's index.
     list: Vec<(Index, Moment)>,
-    /// The index in the leader's last response, and when that response arrived.
+    /// The index that the leader last reported, and the time at which that response arrived.
     last_answer: Option<(Index, Instant)>,
 }
 
@@ -80,7 +83,7 @@ impl Clock {
         });
     }
 
-    /// Returns the time at which an index was reached. The index must not be in the future.
+    /// Returns the time at which `index` was reached. The index must already have been reached.
     pub(super) fn time_of(&self, index: Index) -> Moment {
         self.samples().time_of(index, SystemTime::now())
     }
@@ -100,7 +103,7 @@ impl Samples {
         self.last_answer = Some((newest, Instant::now()));
     }
 
-    /// Returns the time of an index. An index that is newer than all samples is added as a sample.
+    /// Returns the time at which `index` was reached. If `index` is newer than all samples, adds a sample for it.
     fn time_of(&mut self, index: Index, now: SystemTime) -> Moment {
         if let Some((_, moment)) = self.list.get(self.list.partition_point(|(sampled, _)| *sampled < index)) {
             return *moment;
@@ -108,13 +111,14 @@ impl Samples {
         if self.list.len() >= MAX_SAMPLES {
             self.thin_out(now);
         }
-        let was_looking = self.last_answer.is_some_and(|(_, time)| time.elapsed() <= LONGEST_GAP);
-        let moment = if was_looking { Moment::At(now) } else { Moment::Before(now) };
+        let was_sampling = self.last_answer.is_some_and(|(_, time)| time.elapsed() <= LONGEST_GAP);
+        let moment = if was_sampling { Moment::At(now) } else { Moment::Before(now) };
         self.list.push((index, moment));
         moment
     }
 
-    /// Merges each sample into the next newer one if the two are close relative to their age.
+    /// Merges old samples. A sample is merged into the next newer one if the gap between them is small compared to
+    /// their age.
     fn thin_out(&mut self, now: SystemTime) {
         let age = |moment: Moment| now.duration_since(moment.time()).unwrap_or_default();
         self.list.reverse();
@@ -129,8 +133,8 @@ impl Samples {
     }
 }
 
-/// Returns the index of the latest change to keys, the catalog or sessions. It uses reads with empty results, which report the index and
-/// need no permission.
+/// Returns the index of the latest change to keys, the catalog or sessions. To get the index, this function makes reads
+/// that match nothing, because such reads need no permission.
 async fn newest_index(call: &Backend) -> Option<Index> {
     let read = ReadOptions::default;
     let requests: [Request; 3] = [
@@ -158,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn index_has_the_time_of_the_first_sample_with_it() {
+    fn index_gets_the_time_of_the_first_sample_that_covers_it() {
         let mut samples = Samples::default();
         for (index, time) in [(10, 100), (10, 101), (15, 102)] {
             samples.handle_answer(Index(index), at(time));
@@ -171,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn old_samples_are_few_and_close_for_their_age() {
+    fn merging_bounds_the_sample_count_and_the_relative_error() {
         const END: u64 = 300_000;
         let mut samples = Samples::default();
         (1..=END).for_each(|second| samples.handle_answer(Index(second), at(second)));

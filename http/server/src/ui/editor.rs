@@ -1,4 +1,5 @@
-//! The key editor. It saves with check-and-set, so that it never overwrites a change that the user has not seen.
+//! Renders the key editor. The editor saves with check-and-set, so it never overwrites a change that the user has not
+//! seen.
 
 pub(super) mod diff;
 
@@ -20,26 +21,27 @@ use crate::response::Refusal;
 /// The maximum number of bytes in the hex dump of a binary value.
 const DUMPED_BYTES: usize = 512;
 
-/// Contents of the editor.
+/// The contents of the editor.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Edit {
     /// The value, with `\n` line endings.
     pub(super) text: String,
-    /// Whether the stored value has `\r\n` line endings. Browsers do not preserve the difference.
+    /// Whether the stored value has `\r\n` line endings. This must be recorded because browsers normalize line endings.
     is_crlf: bool,
     /// Whether the stored value is a JSON object or array.
     was_json: bool,
     pub(super) flags: u64,
-    /// Modify index of the value that was edited; 0 for a new key.
+    /// The modify index of the value being edited, or 0 for a new key.
     pub(super) index: Index,
 }
 
 impl Edit {
-    /// Returns the editor's contents for an entry, or `None` if a round trip through a browser would change the value.
+    /// Returns the editor's contents for an entry. Returns `None` if a browser could not display and submit the value
+    /// without altering it.
     fn of(entry: &Entry) -> Option<Self> {
         let value = diff::as_text(&entry.value)?;
         let text = value.replace("\r\n", "\n");
-        let was_json = without_mark(value).trim_start().starts_with(['{', '[']) && check_json(value).is_ok();
+        let was_json = without_bom(value).trim_start().starts_with(['{', '[']) && check_json(value).is_ok();
         let is_crlf = text.len() < value.len();
         let edit = Self { is_crlf, was_json, text, flags: entry.flags, index: entry.modify_index };
         (!edit.text.contains('\r') && edit.value() == value).then_some(edit)
@@ -60,32 +62,33 @@ impl Edit {
         if self.is_crlf { self.text.replace('\n', "\r\n") } else { self.text.clone() }
     }
 
-    /// Returns whether the value should be JSON: the key's name says so, the stored value is JSON, or a new value starts like an object.
+    /// Returns whether the value is expected to be JSON. JSON is expected if the key ends in `.json`, if the stored
+    /// value is JSON, or if a new value starts with `{`.
     fn expects_json(&self, key: &[u8]) -> bool {
         self.was_json
             || key.to_ascii_lowercase().ends_with(b".json")
             || self.index == Index(0) && self.text.trim_start().starts_with('{')
     }
 
-    /// Returns the syntax error, with its line and column, of a value that should be JSON.
+    /// Returns the syntax error, including its line and column, if the value is expected to be JSON but is invalid.
     pub(super) fn json_error(&self, key: &[u8]) -> Option<String> {
         self.expects_json(key).then(|| check_json(&self.text).err()).flatten().map(|error| error.to_string())
     }
 }
 
-fn without_mark(text: &str) -> &str {
+fn without_bom(text: &str) -> &str {
     text.strip_prefix('\u{feff}').unwrap_or(text)
 }
 
 fn check_json(text: &str) -> serde_json::Result<IgnoredAny> {
-    serde_json::from_str(without_mark(text))
+    serde_json::from_str(without_bom(text))
 }
 
 /// The reason why an edit was not saved.
 pub(super) enum Hold {
     /// The user asked to see the changes first.
     Review,
-    /// The value has this JSON syntax error.
+    /// The value is not valid JSON. Contains the syntax error.
     InvalidJson(String),
     /// The check-and-set failed.
     Conflict,
@@ -109,7 +112,8 @@ impl Draft {
         }
     }
 
-    /// Renders why the draft was not saved. `conflict` describes a failed check-and-set.
+    /// Renders a notice that explains why the draft was not saved. `conflict` is the explanation to show if a
+    /// check-and-set failed.
     fn notice(&self, conflict: &Markup) -> Markup {
         match &self.hold {
             Hold::Review => html! {},
@@ -120,7 +124,7 @@ impl Draft {
     }
 }
 
-/// Renders the form for a new key, with the name prefilled with `prefix`.
+/// Renders the form for a new key, whose name is prefilled with `prefix`.
 pub(super) fn for_new_key(place: &Place, prefix: &Key, draft: Option<&Draft>) -> Markup {
     let key = draft.map_or(prefix, |draft| &draft.key);
     let name = forms::text_field("key", "Key", &text(key), "Slashes separate folders.");
@@ -166,7 +170,8 @@ pub(super) fn for_draft(place: &Place, draft: &Draft) -> Markup {
     html! { (draft.notice(&html! { "someone else has changed this key." })) (editor.render(&html! {}, "Save")) }
 }
 
-/// Renders the differences between the stored value and the draft. Only this form has the current index, so only it can overwrite that value.
+/// Renders an edit conflict as a diff between the stored value and the draft. After a conflict, only this form has the
+/// current modify index. The user therefore cannot overwrite the stored value without seeing it.
 fn conflict(place: &Place, entry: Option<&Entry>, draft: &Draft) -> Markup {
     let (index, flags) = entry.map_or((Index(0), draft.edit.flags), |entry| (entry.modify_index, entry.flags));
     let edit = Edit { flags, index, ..draft.edit.clone() };
@@ -183,7 +188,7 @@ fn conflict(place: &Place, entry: Option<&Entry>, draft: &Draft) -> Markup {
     }
 }
 
-/// The form of the editor.
+/// The editor form for one key.
 struct Editor<'e> {
     place: &'e Place,
     key: &'e Key,
@@ -192,7 +197,7 @@ struct Editor<'e> {
 }
 
 impl Editor<'_> {
-    /// Renders the form, with the field `name` above the value and `action` on the main button.
+    /// Renders the form. `name` is the markup shown above the value, and `action` is the label of the main button.
     fn render(&self, name: &Markup, action: &str) -> Markup {
         let Self { place, key, edit, draft } = *self;
         let label = if draft.is_some() { "Your value" } else { "Value" };
@@ -239,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_values_that_survive_a_browser_are_edited() {
+    fn only_values_that_survive_a_browser_round_trip_are_editable() {
         let edit = |value: &'static [u8]| {
             let (create_index, modify_index, key, value) = (Index(1), Index(2), Key::new(), value.into());
             Edit::of(&Entry { key, value, flags: 0, create_index, modify_index, lock_index: 0, session: None })
@@ -253,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn json_is_checked_where_it_is_expected() {
+    fn json_is_validated_only_if_expected() {
         let error = |key: &str, text: &str, was_json, index| {
             Edit { text: text.to_owned(), was_json, index: Index(index), ..Edit::default() }.json_error(key.as_bytes())
         };

@@ -1,15 +1,15 @@
-//! The combined search over services, nodes and keys.
+//! Renders the search page, which searches services, nodes and keys together.
 
 use lictor_core::api::kv::Key;
 use maud::{Markup, html};
 
 use super::place::{Page, Place};
 use super::reader::{Failure, Reader};
-use super::widgets::{Content, Row, Search, heading, list, name, nothing, number, unread};
+use super::widgets::{Content, Row, Search, heading, list, load_error, name, nothing, number};
 use super::{keys, nodes};
 use lictor_api::text;
 
-/// The maximum number of results of each kind. The list page of that kind shows the rest.
+/// The maximum number of results shown for each kind of object. A link leads to the full list.
 const RESULTS: usize = 10;
 
 pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
@@ -34,13 +34,14 @@ pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
                 (results(place, "Keys", Page::Folder(root), keys.iter().map(|key| Row::new(place.to(Page::Key(key.clone())), &text(key)))))
                 @if services.is_empty() && nodes.is_empty() && keys.is_empty() { (nothing(place, "services, nodes or keys")) }
             },
-            Err(failure) => { h2 { "Keys" } (unread(failure)) },
+            Err(failure) => { h2 { "Keys" } (load_error(failure)) },
         }
     };
     Ok(Content::new(&format!("Results for “{}”", place.search), &body))
 }
 
-/// Renders the first results of one kind, with a link to the page `all` if there are more.
+/// Renders the first search results for one kind of object. If there are more results, adds a link to `all`, the page
+/// with the full list.
 fn results(place: &Place, title: &str, all: Page, rows: impl ExactSizeIterator<Item = Row>) -> Markup {
     let total = rows.len();
     html! {

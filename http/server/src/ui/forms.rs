@@ -1,5 +1,5 @@
-//! Form submissions. A form is posted to the page that contains it. Cross-origin submissions, and those from addresses that may not
-//! write, are rejected before they reach this module.
+//! Handles form submissions, and renders form fields. Each form posts to its own page. A submission is rejected before
+//! it reaches this module if it is cross-origin, or if its source address has no write access.
 
 use lictor_api::params::Params;
 use lictor_api::path;
@@ -14,14 +14,16 @@ use super::widgets::Content;
 use super::{access, actions, keys};
 use crate::response::Refusal;
 
-/// The maximum number of fields in a form. Every field takes memory, even an empty one. Each linked policy or role is a field.
+/// The maximum number of fields in a form. A limit is needed because even an empty field takes memory. The limit is
+/// high because each linked policy or role is a separate field.
 const MAX_FIELDS: usize = 4096;
 
 /// The result of a form submission.
 pub(super) enum Submitted {
     /// The change was applied. The page at this URL shows the confirmation.
     Done(String),
-    /// Content that exists only as the response to this form: a draft, a preview, or the secret of a new token.
+    /// The response shows one-time content, which has no URL. The content is a draft, a preview, or the secret of a new
+    /// token.
     Shown(Content),
     Failed(Flash),
 }
@@ -30,7 +32,7 @@ pub(super) enum Submitted {
 pub(super) struct Form<'f>(Params<'f>);
 
 impl Form<'_> {
-    /// Returns the field `do`, which selects the action. Returns an empty string for the form's default action.
+    /// Returns the value of the `do` field, which selects the action, or an empty string for the form's default action.
     pub(super) fn action(&self) -> &str {
         self.0.first("do").map_or("", |action| str::from_utf8(action).unwrap_or("?"))
     }
@@ -43,13 +45,13 @@ impl Form<'_> {
         self.0.all(name)
     }
 
-    /// Returns a typed text with `\n` line endings. Fails if the field is absent or not UTF-8.
+    /// Returns the text of a field, with `\n` line endings. Fails if the field is absent or not valid UTF-8.
     pub(super) fn text(&self, name: &str) -> Result<String, Refusal> {
         let text = self.0.first(name).and_then(|text| str::from_utf8(text).ok()).ok_or_else(malformed)?;
         Ok(text.replace("\r\n", "\n"))
     }
 
-    /// Returns a typed text, or an empty string if the field is absent.
+    /// Returns the text of a field, or an empty string if the field is absent.
     pub(super) fn optional(&self, name: &str) -> Result<String, Refusal> {
         if self.has(name) { self.text(name) } else { Ok(String::new()) }
     }
@@ -58,7 +60,7 @@ impl Form<'_> {
         self.text(name)?.parse().map_err(|_| malformed())
     }
 
-    /// Returns the name in a field that [`hidden_name`] rendered.
+    /// Returns the percent-decoded value of a hidden field. The field must have been rendered by [`hidden_name`].
     pub(super) fn name(&self, field: &str) -> Result<String, Refusal> {
         path::decode(&self.text(field)?).and_then(|name| String::from_utf8(name.into()).ok()).ok_or_else(malformed)
     }
@@ -87,35 +89,36 @@ pub(super) async fn submit(visitor: Visitor<'_>, form: &[u8]) -> Result<Submitte
     }
 }
 
-/// Sends a write. A condition that did not hold counts as a conflict.
+/// Sends a write request. A failed check-and-set condition is returned as a conflict.
 pub(super) async fn apply(visitor: Visitor<'_>, request: Request) -> Result<(), Failure> {
     match visitor.send(request).await? {
-        Response::Done(false) => Err(conflict("someone else changed it in the meantime")),
+        Response::Done(false) => Err(conflict("someone else changed the same data in the meantime")),
         _ => Ok(()),
     }
 }
 
-/// Applies a change that has no draft to preserve. `what` names the operation in the error message.
+/// Applies a change and returns `then` on success. Use this function for forms that have no draft to preserve. `what`
+/// names the operation in the error message.
 pub(super) async fn change(visitor: Visitor<'_>, request: Request, then: Submitted, what: &str) -> Submitted {
     apply(visitor, request).await.map_or_else(|failure| failed(what, &failure), |()| then)
 }
 
-/// Returns the message that the operation `what` has failed.
+/// Returns a result that reports the failure of the operation `what`.
 pub(super) fn failed(what: &str, failure: &Failure) -> Submitted {
     Submitted::Failed(Flash { text: format!("{what} failed: {}", sentence(failure)), failure: Some(failure.status()) })
 }
 
-/// Returns the failure of a change that the current state does not allow.
+/// Returns a 409 failure, for a change that the current state does not allow.
 pub(super) fn conflict(why: impl Into<String>) -> Failure {
     Failure::Other(StatusCode::CONFLICT, why.into())
 }
 
-/// Returns the failure of a change whose input is invalid.
+/// Returns a 422 failure, for a change with invalid input.
 pub(super) fn invalid(why: impl Into<String>) -> Failure {
     Failure::Other(StatusCode::UNPROCESSABLE_ENTITY, why.into())
 }
 
-/// Returns the failure of a call whose response has the wrong type.
+/// Returns a 502 failure, for a call whose response has the wrong type.
 pub(super) fn unexpected() -> Failure {
     Failure::Other(StatusCode::BAD_GATEWAY, "the agent returned an unexpected type of response".to_owned())
 }
@@ -124,19 +127,20 @@ fn sentence(failure: &Failure) -> String {
     format!("{}.", failure.to_string().trim_end_matches('.'))
 }
 
-/// Renders why a form was not saved. After a server error the write may still have been applied, so the wording differs.
+/// Renders a notice that explains why a form was not saved. Server errors get different wording, because the write may
+/// still have been applied.
 pub(super) fn unsaved(failure: &Failure) -> Markup {
     let verdict = if failure.status().is_server_error() { "Saving failed: " } else { "Not saved: " };
     html! { p.notice.bad role="alert" { strong { (verdict) } (sentence(failure)) } }
 }
 
-/// Returns a redirect to a page that confirms the operation `what`; see [`confirmation`].
+/// Returns a redirect to a page that shows a success message. `what` names the operation; see [`confirmation`].
 pub(super) fn done(place: &Place, what: &str) -> Submitted {
     let url = place.to_string();
     Submitted::Done(format!("{url}{}done={what}", if url.contains('?') { '&' } else { '?' }))
 }
 
-/// Returns the message that `?done=` selects.
+/// Returns the confirmation message for a value of the `?done=` parameter.
 pub(super) fn confirmation(what: &[u8]) -> Option<&'static str> {
     Some(match what {
         b"saved" => "The key was saved.",
@@ -163,7 +167,8 @@ pub(super) fn hidden(name: &str, value: impl Render) -> Markup {
     html! { input type="hidden" name=(name) value=(value); }
 }
 
-/// Renders a hidden field with a user-supplied name. The name is percent-encoded, because browsers alter line breaks in fields.
+/// Renders a hidden field whose value is a user-supplied name. The name is percent-encoded, because browsers alter line
+/// breaks in fields.
 pub(super) fn hidden_name(field: &str, name: &str) -> Markup {
     hidden(field, path::encode(name.as_bytes()))
 }
@@ -192,7 +197,8 @@ pub(super) fn text_field(name: &str, label: &str, text: &str, hint: &str) -> Mar
     }
 }
 
-/// Renders the form in which the user types. The script does not replace the form if `is_unsaved` is set or the user has typed in it.
+/// Renders an editable form. Live updates do not replace the form if the user has typed in it or if `is_unsaved` is
+/// set.
 pub(super) fn draft_form(place: &Place, is_unsaved: bool, fields: &Markup) -> Markup {
     html! { form #editor method="post" action=(place) data-unsaved[is_unsaved] { (fields) } }
 }

@@ -1,4 +1,5 @@
-//! The layout around each page. The script replaces `#bar`, `#banner`, `#flash` and `#main` with the same elements of a response.
+//! Renders the layout around each page. On a live update, the UI's script replaces the elements `#bar`, `#banner`,
+//! `#flash` and `#main` with their new versions from the response.
 
 use lictor_core::api::kv::Key;
 use maud::{DOCTYPE, Markup, html};
@@ -22,7 +23,7 @@ pub(super) struct Flash {
 }
 
 impl Flash {
-    /// Returns the message that `?done=` selects.
+    /// Returns the confirmation message for the `?done=` parameter, if there is one.
     pub(super) fn of(params: &Params<'_>) -> Option<Self> {
         let text = super::forms::confirmation(params.first("done")?)?;
         Some(Self { text: text.to_owned(), failure: None })
@@ -38,7 +39,8 @@ pub(super) fn document(ui: &Ui, page: &Rendered, banner: &Markup, flash: Option<
         link rel="icon" href=(ICON.url());
         link rel="stylesheet" href=(STYLE.url());
         link rel="stylesheet" href=(EDITING_STYLE.url());
-        // The script is not deferred, because it must hide content rendered without the tab's token before the first paint.
+        // The script is not deferred, because it must run before the first paint. It hides any content that was
+        // rendered without the tab's token.
         script src=(SCRIPT.url()) {}
         script src=(EDITING_SCRIPT.url()) defer {}
     };
@@ -56,7 +58,8 @@ pub(super) fn document(ui: &Ui, page: &Rendered, banner: &Markup, flash: Option<
         }
         main #main tabindex="-1" { (page.content.body) }
         footer {
-            // The frame is the same for every token, and some tokens may not read the node's name.
+            // Show the node name only if access control is disabled. The layout is the same for all tokens, and some
+            // tokens are not allowed to read the name.
             @if !ui.has_access_control { "Agent " (ui.options.node) " · " }
             span.scripted { "This page updates automatically" }
             noscript { "Without JavaScript, this page does not update automatically and you cannot sign in" }

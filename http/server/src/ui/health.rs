@@ -1,4 +1,4 @@
-//! Renders health states and health checks.
+//! Renders health states and health checks for the service, node and overview pages.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,11 +13,12 @@ use maud::{Markup, html};
 use super::reader::Reader;
 use super::widgets::{clip, epoch_time, name};
 
-/// The maximum number of bytes of a check's output that are shown. Agents keep no more than this; only checks registered directly in the
-/// catalog can have longer output.
+/// The display limit for a check's output, in bytes. Agents truncate output to the same length, so a check can exceed
+/// the limit only if it was registered directly in the catalog.
 const OUTPUT_BYTES: usize = 4 << 10;
 
-/// The maximum length of a one-line output that is shown without folding.
+/// The length limit for showing a check's output inline. One-line output up to this length is shown in full, and longer
+/// output is collapsed.
 const UNFOLDED_BYTES: usize = 160;
 
 /// A health status, ordered from worst to best.
@@ -53,7 +54,8 @@ impl Status {
         }
     }
 
-    /// Returns the status of an instance and its deciding check, given the `checks` on its node.
+    /// Returns the status of a service instance. If a failing check causes that status, also returns the check.
+    /// `checks` holds all checks on the instance's node.
     pub(super) fn of_instance<'c>(service: &Service, checks: &'c [Arc<Check>]) -> (Self, Option<&'c Check>) {
         let is_own = |check: &Check| check.service_id.eq_ignore_ascii_case(&service.id);
         let deciding = deciding(checks.iter().filter(|check| check.service_id.is_empty() || is_own(check)));
@@ -84,7 +86,7 @@ impl Status {
         html! { span.icon.(self.class()) role="img" aria-label=(label) title=(label) {} }
     }
 
-    /// Returns the word for a service or a node in this status.
+    /// Returns the label for a service or a node with this status.
     pub(super) const fn state(self) -> &'static str {
         match self {
             Self::Critical => "Down",
@@ -95,19 +97,19 @@ impl Status {
         }
     }
 
-    /// Renders the icon together with the word for the state.
+    /// Renders the status icon together with its label.
     pub(super) fn badge(self) -> Markup {
         html! { span.badge.(self.class()) { span.icon.(self.class()) aria-hidden="true" {} " " span.word { (self.state()) } } }
     }
 }
 
-/// Returns the failing check that decides the state of an instance or a node.
+/// Returns the most severe failing check, which determines the state of an instance or a node.
 pub(super) fn deciding<'c>(checks: impl Iterator<Item = &'c Arc<Check>>) -> Option<&'c Check> {
     let failing = checks.filter_map(|check| Some((Fault::of(check)?, &**check)));
     failing.min_by_key(|(fault, check)| (*fault, !check.service_id.is_empty())).map(|(_, check)| check)
 }
 
-/// Returns why a check is not passing, for a place that does not show the check's status.
+/// Returns a text that explains why a check is not passing. Use it where the check's status is not displayed.
 pub(super) fn reason(check: &Check) -> String {
     match Fault::of(check) {
         Some(Fault::Maintenance) => format!("maintenance: {}", summary(check)),
@@ -115,7 +117,8 @@ pub(super) fn reason(check: &Check) -> String {
     }
 }
 
-/// The times at which failing checks entered their status, by node, check ID and status.
+/// The start times of the current failures. Maps a node, a check ID and a status to the time at which the check entered
+/// that status.
 #[derive(Default)]
 pub(super) struct Onsets(BTreeMap<(String, String, String), Duration>);
 
@@ -130,12 +133,14 @@ impl Onsets {
         )
     }
 
-    /// Reads the times from a server. Without them, a page shows its checks without times.
+    /// Reads the times of the status changes from a server. If the read fails, the result is empty and the page shows
+    /// its checks without times.
     pub(super) async fn read(reader: &Reader<'_>) -> Self {
         reader.activity(0, true).await.map(|activity| Self::of(&activity)).unwrap_or_default()
     }
 
-    /// Renders the time of the earliest change among `checks`. Renders nothing unless all their times are known.
+    /// Renders the earliest time at which one of `checks` changed its status. Renders nothing if the time is unknown
+    /// for any of the checks.
     pub(super) fn since(&self, checks: &[Arc<Check>]) -> Markup {
         let times = checks.iter().map(|it| self.0.get(&(it.node.clone(), it.id.clone(), it.status.clone())));
         // `None` sorts first, so one unknown time makes the minimum unknown.
@@ -143,11 +148,11 @@ impl Onsets {
     }
 }
 
-/// Checks of one node, in the order in which they are shown.
+/// The checks of one node, grouped in display order.
 pub(super) struct Checks<'c> {
-    /// The failing checks, the worst first.
+    /// The failing checks, most severe first.
     pub(super) failing: Vec<&'c Arc<Check>>,
-    /// The passing checks. If the node is dead, these are all checks except the one that says so.
+    /// The passing checks. If the node is dead, this also holds the failing checks whose results are out of date.
     pub(super) others: Vec<&'c Arc<Check>>,
     pub(super) is_dead: bool,
 }
@@ -155,7 +160,7 @@ pub(super) struct Checks<'c> {
 impl<'c> Checks<'c> {
     pub(super) fn of(checks: &'c [Arc<Check>]) -> Self {
         let is_dead = checks.iter().any(|check| Fault::of(check) == Some(Fault::Dead));
-        // Maintenance mode is a setting, so it does not go out of date.
+        // Maintenance mode is a setting, not a check result, so it remains valid while the node is dead.
         let is_current = |fault: Fault| !is_dead || fault <= Fault::Maintenance;
         let (mut failing, others): (Vec<_>, Vec<_>) =
             checks.iter().partition(|check| Fault::of(check).is_some_and(is_current));
@@ -163,12 +168,12 @@ impl<'c> Checks<'c> {
         Self { failing, others, is_dead }
     }
 
-    /// Returns the name for one of the other checks.
+    /// Returns the noun that describes the checks in `others`.
     pub(super) const fn noun(&self) -> &'static str {
         if self.is_dead { "unknown check" } else { "passing check" }
     }
 
-    /// Renders one of the checks, preceded by its `owner`.
+    /// Renders one check. The markup in `owner` is placed before the check's name.
     pub(super) fn render(&self, check: &Arc<Check>, onsets: &Onsets, owner: &Markup) -> Markup {
         let is_outdated = self.is_dead && Fault::of(check).is_none_or(|fault| fault > Fault::Maintenance);
         let status = if is_outdated { Status::Unchecked } else { Status::of(check) };
@@ -197,7 +202,7 @@ pub(super) fn full_output(check: &Check) -> Markup {
     html! { pre { (clip(check.output.trim(), OUTPUT_BYTES)) } }
 }
 
-/// Renders a check's output, folded unless it is one short line of a failing check.
+/// Renders a check's output. The output is collapsed unless the check is failing and the output is one short line.
 fn output(check: &Check, status: Status) -> Markup {
     let (text, is_failing) = (check.output.trim(), status <= Status::Warning);
     html! {

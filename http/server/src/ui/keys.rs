@@ -1,4 +1,4 @@
-//! The key/value pages: a folder's listing, one key with its editor, and the form for a new key.
+//! Renders the key/value pages and handles their forms: the folder listing, the key editor and the form for a new key.
 
 mod history;
 mod listing;
@@ -36,7 +36,9 @@ pub(super) async fn folder(reader: &Reader<'_>, prefix: &Key) -> Content {
         (listing::render(reader, prefix).await)
     };
     match prefix.split_last() {
-        Some((_, name)) => below(place, &folder_of(&prefix.slice(..name.len())), Content::new(&text(prefix), &body)),
+        Some((_, name)) => {
+            with_breadcrumbs(place, &folder_of(&prefix.slice(..name.len())), Content::new(&text(prefix), &body))
+        }
         None => Content::new("Keys", &body),
     }
 }
@@ -68,28 +70,28 @@ pub(super) async fn key(reader: &Reader<'_>, key: &Key, draft: Option<&Draft>) -
         }
     };
     content.status = draft.map_or(content.status, Draft::status);
-    below(place, &folder_of(key), content)
+    with_breadcrumbs(place, &folder_of(key), content)
 }
 
-/// Renders the page of a tool.
+/// Renders the page for a `KeyTool`, such as the import form or a key's history.
 pub(super) async fn tool(reader: &Reader<'_>, tool: KeyTool, name: &Key) -> Result<Content, Failure> {
     match tool {
         KeyTool::New => Ok(new_key(reader.place, name, None)),
         KeyTool::Import => Ok(transfer::import_page(reader.place, name)),
-        KeyTool::History => Ok(below(reader.place, &folder_of(name), history::page(reader, name).await?)),
+        KeyTool::History => Ok(with_breadcrumbs(reader.place, &folder_of(name), history::page(reader, name).await?)),
         KeyTool::Delete => transfer::delete_page(reader, name).await,
-        // An export is a file, which `export` sends.
+        // An export is a file download, which `export` handles before any page is rendered.
         KeyTool::Export => Ok(Content::missing("page")),
     }
 }
 
 fn new_key(place: &Place, prefix: &Key, draft: Option<&Draft>) -> Content {
     let content = Content::new("New key", &editor::for_new_key(place, prefix, draft));
-    below(place, prefix, Content { status: draft.map_or(content.status, Draft::status), ..content })
+    with_breadcrumbs(place, prefix, Content { status: draft.map_or(content.status, Draft::status), ..content })
 }
 
-/// Puts the breadcrumbs of `folder` above some content.
-fn below(place: &Place, folder: &Key, content: Content) -> Content {
+/// Adds the breadcrumbs for `folder` above `content`.
+fn with_breadcrumbs(place: &Place, folder: &Key, content: Content) -> Content {
     Content { body: html! { (crumbs(place, folder)) (content.body) }, ..content }
 }
 
@@ -108,7 +110,8 @@ pub(super) async fn submit(visitor: Visitor<'_>, name: &Key, form: &Form<'_>) ->
 
 /// Handles the form for a new key.
 pub(super) async fn create(visitor: Visitor<'_>, form: &Form<'_>) -> Result<Submitted, Refusal> {
-    // Normalize the name. The API redirects names such as `/a` and `a//b`, so such a key would be unreachable.
+    // Normalize the key name. The API redirects requests for names such as `/a` and `a//b`, so a key with such a name
+    // would be unreachable.
     let path = [b"/", form.optional("key")?.as_bytes()].concat();
     let key = Key::from(path::clean(&path).unwrap_or(path)).slice(1..);
     Ok(match save(visitor, &key, form).await? {
@@ -117,7 +120,7 @@ pub(super) async fn create(visitor: Visitor<'_>, form: &Form<'_>) -> Result<Subm
     })
 }
 
-/// Saves the editor's contents. Returns them as a draft if they were not saved.
+/// Saves the editor's contents. If the contents were not saved, returns them as a draft.
 async fn save(visitor: Visitor<'_>, key: &Key, form: &Form<'_>) -> Result<Option<Draft>, Refusal> {
     let edit = Edit::submitted(form)?;
     let hold = match (form.action(), edit.json_error(key)) {
@@ -134,7 +137,8 @@ async fn save(visitor: Visitor<'_>, key: &Key, form: &Form<'_>) -> Result<Option
     Ok(Some(Draft { key: key.clone(), edit, hold }))
 }
 
-/// Writes an edit with check-and-set, and returns whether it was applied. A key that has a TTL keeps it, which a plain put would not.
+/// Writes an edit with check-and-set, and returns whether it was applied. Preserves the key's TTL, which a plain put
+/// would remove.
 async fn put(visitor: Visitor<'_>, key: &Key, edit: &Edit) -> Result<bool, Failure> {
     let lifetime = if edit.index == Index(0) { None } else { lifetime(visitor, key, Consistency::Default).await? };
     let (key, value, flags, mode) = (key.clone(), edit.value().into(), edit.flags, PutMode::Cas(edit.index));
@@ -147,7 +151,7 @@ async fn put(visitor: Visitor<'_>, key: &Key, edit: &Edit) -> Result<bool, Failu
     visitor.write(request.into()).await
 }
 
-/// Reads the TTL of a key. Keys have none while the cluster has servers of an earlier release.
+/// Reads a key's TTL. Returns `None` if the key has no TTL, or if some servers are too old to support TTLs.
 async fn lifetime(visitor: Visitor<'_>, key: &Key, consistency: Consistency) -> Result<Option<kv::Lifetime>, Failure> {
     let request =
         kv::Request::GetWithTtl { key: key.clone(), read: ReadOptions { consistency, ..ReadOptions::default() } };
@@ -159,7 +163,7 @@ async fn lifetime(visitor: Visitor<'_>, key: &Key, consistency: Consistency) -> 
     }
 }
 
-/// Handles the form on a tool's page.
+/// Handles the form on a `KeyTool` page.
 pub(super) async fn submit_tool(
     visitor: Visitor<'_>,
     tool: KeyTool,
@@ -184,7 +188,8 @@ fn size(bytes: usize) -> String {
     }
 }
 
-/// Returns `name` with a trailing slash if there are keys with that prefix and `name` itself is not a key.
+/// Returns the folder `name/` if that folder contains keys. Returns `None` if there is no such folder, or if a key
+/// called `name` exists.
 pub(super) async fn as_folder(reader: &Reader<'_>, name: &Key) -> Option<Key> {
     let folder = Key::from([name, &b"/"[..]].concat());
     let is_folder = reader.entry(name).await.ok()?.is_none() && !reader.keys(&folder, "/").await.ok()?.is_empty();
@@ -196,11 +201,12 @@ pub(super) fn folder_of(key: &Key) -> Key {
     key.slice(..key.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1))
 }
 
-/// Returns the keys under `prefix` in which the part after the prefix matches the page's search.
+/// Returns the keys under `prefix` that match the page's search text. Only the part of each key after the prefix is
+/// searched.
 pub(super) async fn search(reader: &Reader<'_>, prefix: &Key) -> Result<Vec<Key>, Failure> {
     let (search, start) = (Search::of(reader.place), prefix.len());
     let is_found = move |key: &Key| search.matches(&String::from_utf8_lossy(key.get(start..).unwrap_or_default()));
-    reader.sift(reader.keys(prefix, "").await?, is_found).await
+    reader.filter_rows(reader.keys(prefix, "").await?, is_found).await
 }
 
 /// Renders the breadcrumbs: links to a folder and its ancestors.

@@ -385,7 +385,11 @@
       handover = worker.port;
       handover.onmessage = ({ data }) => resolve(data);
       worker.onerror = () => resolve("");
-      setTimeout(resolve, HANDOVER_TIMEOUT_MS, "");
+      setTimeout(() => {
+        // On a busy machine, the token can arrive after the page has stopped waiting for it.
+        worker.port.onmessage = ({ data }) => data && handleMessage({ kind: "token", token: data });
+        resolve("");
+      }, HANDOVER_TIMEOUT_MS);
     });
   }
 

@@ -1,4 +1,4 @@
-//! The controls of the service and node lists: the filter by state, and the sortable column headers.
+//! Renders the controls of the service and node lists: the state filter and the sortable column headers.
 
 use maud::{Markup, html};
 
@@ -6,7 +6,8 @@ use super::health::Status;
 use super::place::Place;
 use super::widgets::{column_header, number, scrolling_table, search_field};
 
-/// The values of `?state=`, with their labels and the states that they select. The last one includes what has no checks.
+/// The filters for `?state=`. Each entry holds the parameter value, the label, and the status to select. The last
+/// filter also includes items that have no checks.
 const STATES: [(&str, &str, Status); 4] = [
     ("down", "Down", Status::Critical),
     ("degraded", "Degraded", Status::Warning),
@@ -14,10 +15,10 @@ const STATES: [(&str, &str, Status); 4] = [
     ("ok", "Not failing", Status::Passing),
 ];
 
-/// A column's title, and its value of `?sort=`, which is empty if the list cannot be sorted by the column.
+/// A column's title and its `?sort=` value. The value is empty if the list cannot be sorted by that column.
 pub(super) type Column = (&'static str, &'static str);
 
-/// Returns the column that the list is sorted by, and whether the order is descending. The default is the worst state first.
+/// Returns the sort column, and whether the order is descending. By default, the list is sorted by state, worst first.
 pub(super) fn order(place: &Place) -> (&str, bool) {
     match place.sort.strip_prefix('-') {
         Some(column) => (column, true),
@@ -26,8 +27,8 @@ pub(super) fn order(place: &Place) -> (&str, bool) {
     }
 }
 
-/// Filters and sorts rows as `place` says, and returns the controls above the list. The rows must be in the order of the sort column,
-/// unless that column is the state.
+/// Applies the state filter and sort order from `place` to `rows`, and returns the controls to show above the list. To
+/// sort by any column other than the state, the caller must sort the rows first.
 pub(super) fn select<T>(place: &Place, label: &str, rows: &mut Vec<(Status, T)>) -> Markup {
     let chosen = STATES.iter().find(|(value, ..)| *value == place.state);
     let link = |value: &str, label: &str, count: usize| {
@@ -55,7 +56,7 @@ pub(super) fn select<T>(place: &Place, label: &str, rows: &mut Vec<(Status, T)>)
     controls
 }
 
-/// Renders a table whose headers are links that sort it.
+/// Renders a sortable table. Each column header is a link that sorts the table by that column.
 pub(super) fn sortable(place: &Place, label: &str, columns: &[Column], rows: &Markup) -> Markup {
     let (sorted_by, is_descending) = order(place);
     let headers = html! {

@@ -1,8 +1,9 @@
 //! Live updates by long polling, with one request per browser tab.
 //!
-//! The script requests the URL that it is showing, and sends the [`Cursor`] of its current content. The agent renders the page and responds
-//! if the result differs. Otherwise it repeats the page's reads as blocking queries, and renders again when one of them returns. It polls
-//! the banner concurrently. The response contains only the part that changed.
+//! The UI's script requests the URL of the current page, and sends the [`Cursor`] of the displayed content. The agent
+//! renders the page, and responds if the result differs from that content. Otherwise the agent repeats the page's reads
+//! as blocking queries, and renders the page again when one of them returns. The agent polls the banner at the same
+//! time. The response contains only the part that changed.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -14,21 +15,21 @@ use warp::http::HeaderMap;
 use super::banner::Banner;
 use super::frame;
 use super::reader::{LONGEST_WAIT, POLL, Visitor};
-use super::render::{LONGEST_REST, Rendered, render};
+use super::render::{MAX_COOLDOWN, Rendered, render};
 use super::send::digest;
 
-/// Header that carries the cursor.
+/// The request header that carries the cursor.
 const SEEN: &str = "x-lictor-seen";
 
 /// Identifies the content that a tab is showing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Cursor {
-    /// Digest of the banner.
+    /// The digest of the banner.
     banner: u64,
-    /// Digest of the navigation bar and the main content.
+    /// The digest of the navigation bar and the main content.
     page: u64,
-    /// The end of the render cooldown, in milliseconds since the Unix epoch.
-    rests_until_ms: u64,
+    /// The earliest time at which the page may be rendered again, in milliseconds since the Unix epoch.
+    cooldown_end_ms: u64,
 }
 
 impl Cursor {
@@ -41,7 +42,7 @@ impl Cursor {
         let text = headers.get(SEEN)?.to_str().unwrap_or_default();
         let mut numbers = text.split('.').map(|number| u64::from_str_radix(number, 16).unwrap_or(0));
         let mut next = || numbers.next().unwrap_or(0);
-        Some(Self { banner: next(), page: next(), rests_until_ms: next() })
+        Some(Self { banner: next(), page: next(), cooldown_end_ms: next() })
     }
 
     fn with_banner(self, banner: &Markup) -> Self {
@@ -49,19 +50,19 @@ impl Cursor {
     }
 
     fn with_page(self, page: &Rendered) -> Self {
-        let rests_until_ms = u64::try_from((time_of_day() + page.rest).as_millis()).unwrap_or(0);
-        Self { page: digest(&(&page.bar.0, &page.content.body.0)), rests_until_ms, ..self }
+        let cooldown_end_ms = u64::try_from((time_of_day() + page.cooldown).as_millis()).unwrap_or(0);
+        Self { page: digest(&(&page.bar.0, &page.content.body.0)), cooldown_end_ms, ..self }
     }
 
-    /// Returns the remaining render cooldown.
-    fn rest(self) -> Duration {
-        Duration::from_millis(self.rests_until_ms).saturating_sub(time_of_day()).min(LONGEST_REST)
+    /// Returns the time left until the page may be rendered again.
+    fn cooldown(self) -> Duration {
+        Duration::from_millis(self.cooldown_end_ms).saturating_sub(time_of_day()).min(MAX_COOLDOWN)
     }
 }
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}.{:x}.{:x}", self.banner, self.page, self.rests_until_ms)
+        write!(f, "{:x}.{:x}.{:x}", self.banner, self.page, self.cooldown_end_ms)
     }
 }
 
@@ -69,7 +70,8 @@ fn time_of_day() -> Duration {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
-/// Waits until the banner or the page differs from `seen`, and returns the changed part. Returns `None` after `LONGEST_WAIT`.
+/// Waits until the banner or the page differs from the content that `seen` identifies, and returns the changed part.
+/// Returns `None` if nothing changes within `LONGEST_WAIT`.
 pub(super) async fn follow(visitor: Visitor<'_>, seen: Cursor) -> Option<Markup> {
     tokio::select! {
         update = next_banner(visitor, seen) => Some(update),
@@ -91,16 +93,16 @@ async fn next_banner(visitor: Visitor<'_>, seen: Cursor) -> Markup {
 }
 
 async fn next_page(visitor: Visitor<'_>, seen: Cursor) -> Markup {
-    sleep(seen.rest()).await;
+    sleep(seen.cooldown()).await;
     loop {
-        let (rest, sources) = {
+        let (cooldown, sources) = {
             let page = render(visitor, None).await;
             let cursor = seen.with_page(&page);
             if cursor.page != seen.page {
                 return frame::page_update(&page, cursor);
             }
-            (page.rest, page.sources)
+            (page.cooldown, page.sources)
         };
-        tokio::join!(sleep(rest), sources.changed(visitor.ui));
+        tokio::join!(sleep(cooldown), sources.changed(visitor.ui));
     }
 }

@@ -1,4 +1,4 @@
-//! Sessions, and the locks that they hold.
+//! Renders the pages for sessions and the locks that they hold.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,19 +14,20 @@ use super::forms::hidden;
 use super::place::{Page, Place};
 use super::reader::{Failure, Reader};
 use super::widgets::{
-    Content, Paged, Row, Search, confirmed, count, fact, heading, link, list, moment, name, nothing, search_field,
-    table, tags, unread,
+    Content, Paged, Row, Search, confirmed, count, fact, heading, link, list, load_error, moment, name, nothing,
+    search_field, table, tags,
 };
 use lictor_api::text;
 
 type Sessions<'s> = BTreeMap<SessionId, &'s Session>;
 
-/// Renders the `opened` session, or else all locks and sessions.
+/// Renders the session with the ID `opened`. If `opened` is `None`, renders the list of all locks and sessions.
 pub(super) async fn page(reader: &Reader<'_>, opened: Option<Uuid>) -> Result<Content, Failure> {
     let (place, search) = (reader.place, Search::of(reader.place));
     let mut sessions = reader.sessions().await?;
     sessions.sort_by_key(|session| session.create_index);
-    // No sessions means no locks, unless ACLs hide the sessions from this token.
+    // Without sessions there are no locks, so the key scan can be skipped. This does not hold with ACLs, which may hide
+    // sessions from this token.
     let has_none = sessions.is_empty() && !reader.visitor.ui.has_access_control;
     let (locks, failure) = match if has_none { Ok(Vec::new()) } else { reader.locks().await } {
         Ok(locks) => (locks, None),
@@ -42,7 +43,7 @@ pub(super) async fn page(reader: &Reader<'_>, opened: Option<Uuid>) -> Result<Co
         [&session.name, &session.node, &session.id.to_string()].iter().any(|text| search.matches(text))
     };
     let has_key = |lock: &Entry| search.matches(&String::from_utf8_lossy(&lock.key));
-    let shown = |locks: &[&Arc<Entry>]| failure.as_ref().map_or_else(|| lock_table(reader, locks, &by_id), unread);
+    let shown = |locks: &[&Arc<Entry>]| failure.as_ref().map_or_else(|| lock_table(reader, locks, &by_id), load_error);
 
     if let Some(id) = opened.map(SessionId) {
         let found = by_id.get(&id).map(|one| session(reader, one, &shown(held_by(id))));
@@ -68,12 +69,12 @@ pub(super) async fn page(reader: &Reader<'_>, opened: Option<Uuid>) -> Result<Co
     Ok(Content::new("Locks", &body))
 }
 
-/// Returns the row of a session in a list.
+/// Returns the list row for a session.
 pub(super) fn row(to: Place, session: &Session) -> Row {
     Row { note: format!("on {}", session.node), ..Row::new(to, &name_of(session)) }
 }
 
-/// Renders the holder of a lock. `session` is `None` if the token may not read the session.
+/// Renders the holder of a lock. `session` is `None` if the token is not allowed to read the session.
 pub(super) fn holder(place: &Place, id: SessionId, session: Option<&Session>) -> Markup {
     let Some(session) = session else { return html! { code { (id.to_string()) } } };
     html! {

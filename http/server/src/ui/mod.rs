@@ -1,7 +1,8 @@
 //! The web UI under `/ui/`: server-rendered pages, and one script that keeps them up to date.
 //!
-//! A page is rendered from a [`Place`] and the results of ordinary calls with the request's token, so it cannot show or do anything that
-//! the token does not allow. The agent keeps no per-tab state between requests.
+//! Each page is rendered from its parsed URL, a [`Place`], and from the results of ordinary calls to the agent. These
+//! calls use the request's token, so a page cannot show or do anything that the token does not allow. The agent keeps
+//! no per-tab state between requests.
 //!
 //! | module | subject |
 //! |---|---|
@@ -68,16 +69,19 @@ use live::Cursor;
 use place::{KeyTool, Page, Place};
 use reader::Visitor;
 
-/// The maximum number of pages that are rendered concurrently. Each holds the replies to its calls in memory.
+/// The maximum number of pages that are rendered concurrently. Each page holds the replies to its calls in memory while
+/// it is rendered.
 const RENDERINGS: usize = 8;
 
-/// The maximum number of tabs that wait with blocking queries, of which each uses up to 60. Further tabs poll.
+/// The maximum number of browser tabs that use blocking queries to wait for updates. Each tab uses up to 60 queries.
+/// Tabs beyond this limit poll instead.
 const WATCHERS: usize = 64;
 
-/// The maximum length of a token in bytes. Every call that a page makes holds a copy.
+/// The maximum length of a token in bytes. The length is limited because each of a page's calls holds a copy of the
+/// token.
 const TOKEN_BYTES: usize = 1 << 10;
 
-/// The allowance in a form's size limit for the key and the other short fields.
+/// The extra space in a form's size limit, in bytes. It covers the key name and the other short fields.
 const FORM_FIELDS: usize = 64 << 10;
 
 /// The web UI of an agent.
@@ -93,11 +97,11 @@ pub(crate) struct Ui {
     clock: Arc<Clock>,
     renderings: Semaphore,
     watchers: Semaphore,
-    /// Limits of a submitted form.
+    /// The size and time limits for a submitted form.
     pub(crate) form_limits: request_body::Limits,
 }
 
-/// Request to the UI.
+/// A request to the web UI.
 pub(crate) struct Visit<'v> {
     pub(crate) method: &'v Method,
     /// The decoded and normalized path.
@@ -109,12 +113,12 @@ pub(crate) struct Visit<'v> {
     /// The token from a header. A token in the URL is ignored, because it would remain in the browser's history.
     pub(crate) token: Option<&'v str>,
     pub(crate) client: &'v Client,
-    /// Body of a POST.
+    /// The body of a POST request.
     pub(crate) form: &'v [u8],
 }
 
 /// Returns whether a request is for the UI. A request for `/` is for the UI only if its `Accept` header starts with `text/html`.
-pub(crate) fn is_meant(path: &[u8], headers: &HeaderMap) -> bool {
+pub(crate) fn is_ui_request(path: &[u8], headers: &HeaderMap) -> bool {
     let wants_page = || headers.get(ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(b"text/html"));
     path == b"/ui" || path.starts_with(b"/ui/") || path == b"/" && wants_page()
 }
@@ -124,11 +128,12 @@ impl Ui {
     pub(crate) fn new(call: &Backend, memory: &Memory, options: &Options) -> Option<Self> {
         let own = options.ui.clone()?;
         let clock = Arc::new(Clock::default());
-        // Thousands of client agents may have a UI that is never opened, so their clocks start at the first request.
+        // A client agent delays starting the clock until the first request, because thousands of agents may have a UI
+        // that is never opened.
         if own.is_server {
             clock.start(call);
         }
-        // One byte of a value can take six in a form: browsers send a line break as `%0D%0A`.
+        // One byte of a value can take six bytes in a form, because browsers send a line break as `%0D%0A`.
         let form_bytes = options.value_bytes.saturating_mul(6).saturating_add(FORM_FIELDS);
         Some(Self {
             call: blocked::restrict(call, &options.restrictions),
@@ -145,7 +150,7 @@ impl Ui {
         })
     }
 
-    /// Handles a request.
+    /// Handles a request for a page, a live update, a form submission or a static asset.
     pub(crate) async fn serve(&self, visit: Visit<'_>) -> HttpResponse {
         let is_post = visit.method == Method::POST;
         if !is_post && !matches!(*visit.method, Method::GET | Method::HEAD) {
@@ -191,7 +196,8 @@ impl Ui {
                 Err(refusal) => return refusal.into_response(),
             },
         };
-        // Render the page last, so that nothing is awaited while it holds memory that is not charged to the pool.
+        // Render the page last. A rendered page does not count towards the memory limit, so it must not be held while
+        // waiting for anything else.
         let banner = Banner::new(visitor).render().await;
         let page = render::render(visitor, draft).await;
         let status = flash.as_ref().and_then(|flash| flash.failure).unwrap_or(page.content.status);

@@ -1,4 +1,4 @@
-//! The node pages: the list of all nodes, and the checks, services and sessions of one node.
+//! Renders the node pages: the list of all nodes, and the checks, services and sessions of one node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -18,13 +18,13 @@ use super::widgets::{
 };
 use super::{locks, services, survey};
 
-/// The maximum number of metadata pairs in a row.
+/// The maximum number of metadata pairs shown in a table row.
 const SHOWN: usize = 4;
 
 const COLUMNS: [Column; 5] =
     [("Node", "name"), ("State", "state"), ("Address", "address"), ("~Checks", ""), ("~Metadata", "")];
 
-/// Renders the `opened` node, or else the list of nodes.
+/// Renders the node whose name is `opened`. If `opened` is `None`, renders the list of all nodes.
 pub(super) async fn page(reader: &Reader<'_>, opened: Option<&str>) -> Result<Content, Failure> {
     match opened {
         Some(name) => node(reader, name).await,
@@ -37,7 +37,7 @@ pub(super) fn is_found(node: &Node, search: &Search) -> bool {
     [&node.name, &node.address].into_iter().chain(node.meta.values()).any(|text| search.matches(text))
 }
 
-/// Returns the failing node check that decides a node's state. The checks of its services do not count.
+/// Returns the failing node check that determines a node's state. Service checks are ignored.
 fn deciding(checks: &[Arc<Check>]) -> Option<&Check> {
     health::deciding(checks.iter().filter(|check| check.service_id.is_empty()))
 }
@@ -66,7 +66,8 @@ async fn all(reader: &Reader<'_>) -> Result<Content, Failure> {
     }
     let controls = lists::select(place, "Filter by name, address or metadata", &mut found);
     let paged = Paged::list(place, &found);
-    // The failing checks are watched already. Watching these reads too would render the page for every new output of a passing check.
+    // Use a separate reader so that these reads are not watched. The failing checks are already watched. Watching all
+    // checks would render the page again whenever the output of a passing check changes.
     let (unwatched, mut reads) = (&Reader::new(reader.visitor), Vec::new());
     for &(_, node) in paged.rows {
         reads.push(async move { Ok::<_, Failure>(row(place, node, &unwatched.checks_of(&node.name).await?)) });
@@ -142,7 +143,7 @@ async fn node(reader: &Reader<'_>, node: &str) -> Result<Content, Failure> {
     Ok(Content::new(&node.name, &body))
 }
 
-/// Renders one page of a node's checks. The failing checks come first, and the others are folded.
+/// Renders one page of a node's checks. The failing checks come first, and the others are collapsed.
 fn check_list(place: &Place, checks: &Checks<'_>, onsets: &Onsets) -> Markup {
     let all = [&checks.failing[..], &checks.others[..]].concat();
     let paged = Paged::detail(place, &all);
@@ -163,9 +164,9 @@ fn check_list(place: &Place, checks: &Checks<'_>, onsets: &Onsets) -> Markup {
     }
 }
 
-/// Renders one page of the instances on a node, the worst first.
+/// Renders one page of the service instances on a node, least healthy first.
 fn service_table(place: &Place, found: &NodeServices, checks: &[Arc<Check>]) -> Markup {
-    // Group the checks by service, so that each service scans only its own checks and the node's.
+    // Group the checks by service, so that each service scans only its own checks and the node-level checks.
     let mut by_service: BTreeMap<String, Vec<Arc<Check>>> = BTreeMap::new();
     for check in checks {
         by_service.entry(check.service_id.to_lowercase()).or_default().push(Arc::clone(check));

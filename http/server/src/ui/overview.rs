@@ -1,4 +1,4 @@
-//! The overview: counts, one row for each cause of a failure, and the latest events.
+//! Renders the overview page: the service and node counts, one row for each cause of failure, and the latest events.
 
 use lictor_core::causes::{Cause, Fault, Report, Severity, summary};
 use maud::{Markup, html};
@@ -8,12 +8,12 @@ use super::health::{self, Onsets, Status};
 use super::place::{Page, Place};
 use super::reader::{Failure, Reader};
 use super::survey::Survey;
-use super::widgets::{Content, Paged, ROWS, count, heading, link, more, number, unread};
+use super::widgets::{Content, Paged, ROWS, count, heading, link, load_error, more, number};
 
-/// The number of events on the page.
+/// The number of recent events shown on the overview.
 const EVENTS: usize = 6;
 
-/// The maximum number of nodes that a row names, and of checks that it unfolds to.
+/// The maximum number of nodes that a row lists. Also limits the number of check outputs in an expanded row.
 const NAMED: usize = 3;
 
 pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
@@ -32,7 +32,8 @@ pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
             (heading("Needs attention", report.causes.len()))
             ul.causes { @for cause in paged.rows { (row(place, report, &onsets, cause)) } }
             (paged.links)
-            @if !sees_all { p.soft { "Your token may not be able to read all nodes and services. Others may be failing too." } }
+            @if !sees_all { p.soft { "Your token may not be able to read all nodes and services. Any that it cannot read may be failing \
+                 too." } }
         } @else if reader.is_health_outdated() {
             p.empty { (Status::Unchecked.icon()) " No failures had been recorded when the leader was lost." }
         } @else if sees_all {
@@ -47,7 +48,7 @@ pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
         @match &recent {
             Ok(recent) if recent.events.is_empty() => p.empty { "No events to show." },
             Ok(recent) => { (activity::events(place, &recent.events)) p { a href=(place.to(Page::Activity)) { "All activity" } } },
-            Err(failure) => (unread(failure)),
+            Err(failure) => (load_error(failure)),
         }
     };
     Ok(Content::new("Overview", &body))
@@ -132,10 +133,11 @@ fn row(place: &Place, report: &Report, onsets: &Onsets, cause: &Cause) -> Markup
     }
 }
 
-/// Describes how much a cause takes away.
+/// Describes the impact of one cause of failure. For a node failure, the text gives the number of affected services.
+/// Otherwise it gives the number of instances that remain available.
 fn impact(report: &Report, cause: &Cause) -> String {
     if cause.is_node() {
-        // The node may have services that the token cannot read, so a count of 0 would mislead.
+        // The node may have services that the token cannot read, so a count of 0 would be misleading.
         return match cause.services.len() {
             0 => String::new(),
             services => format!("affects {}", count(services, "service")),
@@ -147,9 +149,9 @@ fn impact(report: &Report, cause: &Cause) -> String {
     }
 }
 
-/// Renders the services on a failing node. Those that are down are named first.
+/// Renders the services on a failing node, starting with those that are down.
 fn affected(place: &Place, report: &Report, cause: &Cause) -> Markup {
-    // A row has room for few names, and a page for 50 rows.
+    // Limit the number of names, because a row has little space and a page holds 50 rows.
     const SHOWN: usize = 16;
     html! {
         p.affected {

@@ -1,4 +1,5 @@
-//! Page URLs. They use the paths of Consul's UI, so that existing bookmarks and links in runbooks keep working.
+//! Parses and formats the URLs of UI pages. The paths match those of Consul's UI, so that existing bookmarks and links
+//! in runbooks keep working.
 
 use std::fmt;
 
@@ -13,39 +14,41 @@ use lictor_api::text;
 /// The maximum number of characters in a search.
 const SEARCH_CHARS: usize = 256;
 
-/// The maximum length in bytes of a name that has a page. A longer name may not fit into a URL once it is percent-encoded.
+/// The maximum length of an object name in a link, in bytes. A longer name might not fit in a URL after
+/// percent-encoding.
 const NAME_BYTES: usize = 16 << 10;
 
-/// The maximum length of `?state=` and `?sort=` in bytes.
+/// The maximum length in bytes of the `?state=` and `?sort=` values.
 const WORD_BYTES: usize = 16;
 
 /// The maximum length of a datacenter's name in bytes.
 const DATACENTER_BYTES: usize = 255;
 
-/// The subject of a page. The optional value of a list page selects the page of one item instead.
+/// The page that a URL refers to. In the variants that hold an `Option`, `None` selects the list and `Some` selects a
+/// single item.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Page {
     Overview,
     Activity,
     Services(Option<String>),
     Nodes(Option<String>),
-    /// The keys with a prefix that is empty or ends with a slash.
+    /// The keys under a prefix, which is either empty or ends with a slash.
     Folder(Key),
     Key(Key),
-    /// A tool for a folder or a key.
+    /// An operation on a folder or a key, such as an import or an export.
     KeyTool(KeyTool, Key),
     /// Sessions and their locks.
     Locks(Option<Uuid>),
     Servers,
     Access(Records, Option<Uuid>),
-    /// The form that edits an ACL record, or creates one.
+    /// The form that edits an ACL record, or creates a record if the ID is `None`.
     AccessForm(Records, Option<Uuid>),
     /// The results of the combined search over services, nodes and keys.
     Find,
     Unknown,
 }
 
-/// A page under `keys/`. The folder or key is given as `?name=`.
+/// A page under `keys/` that operates on the folder or key given by `?name=`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KeyTool {
     New,
@@ -96,13 +99,13 @@ pub(super) struct Place {
     pub(super) page: Page,
     /// `?q=`: the text by which the list is filtered.
     pub(super) search: String,
-    /// `?state=`: the state or subject by which the list is filtered; empty for none.
+    /// `?state=`: the state or subject by which the list is filtered, or an empty string for no filter.
     pub(super) state: String,
-    /// `?sort=`: the column by which the list is sorted, after a minus sign for descending order; empty for the default.
+    /// `?sort=`: the sort column, prefixed with `-` for descending order, or an empty string for the default order.
     pub(super) sort: String,
-    /// `?page=`, converted to zero-based: the page number of the list.
+    /// `?page=`: the page number of the list. This field is zero-based, unlike the URL parameter.
     pub(super) list_page: usize,
-    /// `?part=`, converted to zero-based: the page number of the detail pane.
+    /// `?part=`: the page number of the detail pane. This field is zero-based, unlike the URL parameter.
     pub(super) detail_page: usize,
 }
 
@@ -112,7 +115,7 @@ impl Place {
         Self { datacenter: datacenter.to_owned(), page, search, state, sort, list_page: 0, detail_page: 0 }
     }
 
-    /// Parses a decoded path with its query. Returns `None` if there is no such page.
+    /// Parses a decoded path and its query parameters. Returns `None` if there is no such page.
     pub(super) fn parse(path: &[u8], params: &Params<'_>) -> Option<Self> {
         let (datacenter, rest) = split(path.strip_prefix(b"/ui/")?);
         let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_".contains(byte);
@@ -120,26 +123,26 @@ impl Place {
             return None;
         }
         let (section, rest) = split(rest);
-        let odd_name = params.first("name").filter(|name| !name.is_empty());
+        let query_name = params.first("name").filter(|name| !name.is_empty());
         // A segment after the name selects a tab in Consul's UI, and is ignored.
-        let name = odd_name.or(Some(split(rest).0)).filter(|name| !name.is_empty()).map(text);
+        let name = query_name.or(Some(split(rest).0)).filter(|name| !name.is_empty()).map(text);
         let id = |id: &[u8]| if id.is_empty() { Some(None) } else { Uuid::try_parse_ascii(id).ok().map(Some) };
         let page = match section {
             b"" | b"overview" => Page::Overview,
             b"activity" => Page::Activity,
             b"services" => Page::Services(name),
             b"nodes" => Page::Nodes(name),
-            b"kv" => match (odd_name, rest.strip_suffix(b"/edit")) {
+            b"kv" => match (query_name, rest.strip_suffix(b"/edit")) {
                 (Some(key), _) if rest == b"edit" => Page::Key(Key::copy_from_slice(key)),
                 (None, Some(key)) => Page::Key(Key::copy_from_slice(key)),
-                _ => match odd_name.unwrap_or(rest) {
+                _ => match query_name.unwrap_or(rest) {
                     folder @ ([] | [.., b'/']) => Page::Folder(Key::copy_from_slice(folder)),
                     key => Page::Key(Key::copy_from_slice(key)),
                 },
             },
             b"keys" => {
                 let tool = KeyTool::ALL.into_iter().find(|tool| tool.name().as_bytes() == rest)?;
-                Page::KeyTool(tool, Key::copy_from_slice(odd_name.unwrap_or_default()))
+                Page::KeyTool(tool, Key::copy_from_slice(query_name.unwrap_or_default()))
             }
             b"locks" => Page::Locks(id(rest)?),
             b"servers" => Page::Servers,
@@ -170,7 +173,8 @@ impl Place {
         })
     }
 
-    /// Takes the name of a service or node from the raw path if the name contains an encoded slash, as in `services/a%2Fb`.
+    /// Corrects a service or node name if the name contains an encoded slash, as in `services/a%2Fb`. Such a name must
+    /// be read from `raw_path`.
     pub(super) fn with_escaped_name(mut self, raw_path: &str) -> Self {
         let escaped = raw_path.split('/').nth(4).and_then(path::decode).filter(|name| name.contains(&b'/'));
         if let (Page::Services(Some(name)) | Page::Nodes(Some(name)), Some(escaped)) = (&mut self.page, escaped) {
@@ -189,23 +193,23 @@ impl Place {
         Self::new(&self.datacenter, if name_bytes > NAME_BYTES { Page::Unknown } else { page })
     }
 
-    /// Returns the URL of another page, keeping this URL's search and list page number.
+    /// Returns the URL of another page. The new URL keeps the current search text and the list's page number.
     pub(super) fn beside(&self, page: Page) -> Self {
         Self { search: self.search.clone(), list_page: self.list_page, ..self.to(page) }
     }
 
-    /// Returns the page of a service.
+    /// Returns the URL of a service's page.
     pub(super) fn service(&self, name: &str) -> Self {
         self.to(Page::Services(Some(name.to_owned())))
     }
 
-    /// Returns the page of a node.
+    /// Returns the URL of a node's page.
     pub(super) fn node(&self, name: &str) -> Self {
         self.to(Page::Nodes(Some(name.to_owned())))
     }
 
-    /// Returns the URL's path. Also returns the name if it must be passed as `?name=`, because browsers or the API would normalize it in a
-    /// path.
+    /// Returns the URL's path. Browsers or the API would normalize some object names if they were part of a path. Such
+    /// a name is returned separately, so that the caller can pass it as `?name=`.
     pub(super) fn path(&self) -> (String, Option<&[u8]>) {
         fn named<'n>(section: &str, name: Option<&'n str>) -> (String, Option<&'n [u8]>) {
             match name {
@@ -227,7 +231,7 @@ impl Place {
             Some(id) => (format!("{section}/{id}"), None),
             None => (section.to_owned(), None),
         };
-        let (below, odd_name) = match &self.page {
+        let (below, query_name) = match &self.page {
             Page::Services(name) => named("services", name.as_deref()),
             Page::Nodes(name) => named("nodes", name.as_deref()),
             Page::Folder(prefix) => of_key(prefix, ""),
@@ -243,16 +247,16 @@ impl Place {
             Page::Find => named("find", None),
             Page::Unknown => named("unknown", None),
         };
-        (format!("/ui/{}/{below}", path::encode(self.datacenter.as_bytes())), odd_name)
+        (format!("/ui/{}/{below}", path::encode(self.datacenter.as_bytes())), query_name)
     }
 }
 
 impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (path, odd_name) = self.path();
+        let (path, query_name) = self.path();
         let number = |name: &str, page: usize| (page > 0).then(|| format!("{name}={}", page.saturating_add(1)));
         let query = [
-            odd_name.map(|name| format!("name={}", percent_encode(name, NON_ALPHANUMERIC))),
+            query_name.map(|name| format!("name={}", percent_encode(name, NON_ALPHANUMERIC))),
             (!self.search.is_empty()).then(|| format!("q={}", utf8_percent_encode(&self.search, NON_ALPHANUMERIC))),
             (!self.state.is_empty()).then(|| format!("state={}", self.state)),
             (!self.sort.is_empty()).then(|| format!("sort={}", self.sort)),
@@ -282,7 +286,8 @@ mod tests {
 
     use super::*;
 
-    /// Parses a URL, and asserts that its path is normalized, so that neither browsers nor the handler would change it.
+    /// Parses a URL. Asserts that the path is already normalized, so that neither browsers nor the handler would
+    /// rewrite the path.
     fn parsed(url: &str) -> Option<Place> {
         let (raw, query) = url.split_once('?').unwrap_or((url, ""));
         let path = path::decode(raw).unwrap();
@@ -291,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_of_consuls_ui_lead_to_the_same_things() {
+    fn consul_ui_urls_map_to_the_equivalent_pages() {
         for (url, page) in [
             ("/ui/dc1", Page::Overview),
             ("/ui/dc1/services", Page::Services(None)),
@@ -312,7 +317,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_name_has_a_url(name in "(/|\\.|edit|[a?#%&+\\\\ é<]){1,8}", byte: u8, list_page in 0..3_usize) {
+        fn every_name_round_trips_through_its_url(name in "(/|\\.|edit|[a?#%&+\\\\ é<]){1,8}", byte: u8, list_page in 0..3_usize) {
             let key = Key::from([name.as_bytes(), &[byte]].concat());
             let folder = Key::from(format!("{name}/"));
             let named = [Page::Services(Some(name.clone())), Page::Key(name.clone().into())];

@@ -1,6 +1,8 @@
-//! The calls that a page makes. Each read is recorded with its index, so that the caller can wait until the page is out of date.
+//! Makes the calls that a page needs. Each read is recorded with its index, so that live updates can wait until the
+//! page is out of date.
 //!
-//! Reads use stale consistency, so any server can answer them. They then work without a leader, which is when operators need the UI.
+//! Reads use stale consistency, so any server can answer them. The UI therefore keeps working when there is no leader,
+//! which is when operators need it most.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -31,13 +33,14 @@ use super::place::Place;
 /// The polling interval for data that has no blocking query.
 pub(super) const POLL: Duration = Duration::from_secs(2);
 
-/// The timeout of a long poll. The script gives up on an agent that takes much longer.
+/// The timeout for a long poll. The script treats the agent as unreachable if a response takes much longer.
 pub(super) const LONGEST_WAIT: Duration = Duration::from_secs(20);
 
-/// Timeout of a read that a page needs.
+/// The timeout for a read that is required to render a page.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The timeout of a call that a page can do without. Without a leader, the agent would hold such a call for several seconds.
+/// The timeout for an optional call, which the page does not need in order to render. The timeout is short, because the
+/// agent delays calls for several seconds while there is no leader.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The context of a request: the UI, the requested page and the token.
@@ -45,7 +48,7 @@ const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Visitor<'v> {
     pub(super) ui: &'v Ui,
     pub(super) place: &'v Place,
-    /// The request's token; empty for the agent's default token.
+    /// The request's token, or an empty string to use the agent's default token.
     pub(super) token: &'v str,
 }
 
@@ -55,8 +58,8 @@ impl Visitor<'_> {
         self.place.datacenter == self.ui.datacenter
     }
 
-    /// Returns a call to the page's datacenter. The call always has a token, because `None` would grant the privileges of the agent's
-    /// owner.
+    /// Builds a call to the page's datacenter. The call always carries a token, because a call without a token has the
+    /// privileges of the host process.
     pub(super) fn call(&self, request: Request) -> Call {
         // The list of datacenters is read locally, so that the user can navigate away from an unreachable datacenter.
         let is_remote =
@@ -68,7 +71,7 @@ impl Visitor<'_> {
         }
     }
 
-    /// Makes a call for a form, without a timeout, and without recording it as a source of the page.
+    /// Makes a call on behalf of a form. The call has no timeout, and is not watched for live updates.
     pub(super) async fn send(&self, request: Request) -> Result<Response, Failure> {
         (self.ui.call)(self.call(request)).await.map_err(|error| match error {
             Error::Lacks { rule, .. } => Failure::Denied(Some(rule)),
@@ -86,7 +89,8 @@ impl Visitor<'_> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
     UnknownToken,
-    /// The token lacks a permission. The failure of a form has the missing rule if the servers name it.
+    /// The token lacks a permission. For a denied form submission, the value is the missing rule if the servers report
+    /// it.
     Denied(Option<String>),
     /// Any other error, such as an invalid call or a timeout.
     Other(StatusCode, String),
@@ -137,13 +141,14 @@ impl fmt::Display for Failure {
 pub(super) struct Sources {
     /// Blocking queries that return once the result of a read has changed.
     queries: Vec<Call>,
-    /// The call for the newest activity event, and its last result. Polling this call is much cheaper than rendering the page.
+    /// The call that fetches the newest activity event, paired with the event that it last returned. Polling with this
+    /// call is much cheaper than rendering the page.
     newest_event: Option<(Call, Option<Event>)>,
     /// Whether the page shows data that has no blocking query and must be polled.
     is_polled: bool,
-    /// Whether a call has failed for a reason other than the token.
+    /// Whether a call has failed for a reason that is unrelated to the token.
     pub(super) has_failed: bool,
-    /// Whether health checks were read from a server that knows no leader.
+    /// Whether health checks were read from a server that has no known leader.
     is_health_outdated: bool,
 }
 
@@ -213,7 +218,8 @@ impl<'r> Reader<'r> {
         self.sources().is_polled = true;
     }
 
-    /// Returns whether health checks were read from a server that knows no leader. Checks cannot be updated without a leader.
+    /// Returns whether health checks were read from a server that has no known leader. Checks cannot be updated without
+    /// a leader.
     pub(super) fn is_health_outdated(&self) -> bool {
         self.sources().is_health_outdated
     }
@@ -227,20 +233,25 @@ impl<'r> Reader<'r> {
     }
 
     /// Filters a list. A long list is filtered on a blocking thread, so that it does not delay other requests.
-    pub(super) async fn sift<T: Send + 'static>(
+    pub(super) async fn filter_rows<T: Send + 'static>(
         &self,
         mut rows: Vec<T>,
         keep: impl FnMut(&T) -> bool + Send + 'static,
     ) -> Result<Vec<T>, Failure> {
         let is_long = rows.len() >= LONG;
-        let sift = move || {
+        let filter_rows = move || {
             rows.retain(keep);
             rows
         };
         if !is_long {
-            return Ok(sift());
+            return Ok(filter_rows());
         }
-        self.visitor.ui.memory.convert(sift).await.map_err(|_| self.note(Failure::unavailable("the agent is busy")))
+        self.visitor
+            .ui
+            .memory
+            .convert(filter_rows)
+            .await
+            .map_err(|_| self.note(Failure::unavailable("the agent is busy")))
     }
 
     /// Returns the names of all services with their tags.
@@ -279,7 +290,7 @@ impl<'r> Reader<'r> {
         take!(self.read(prepared::Request::List { read: stale() }.into()), Response::Queries(read) => read.value)
     }
 
-    /// Returns the keys with a prefix, grouped at `separator` unless the separator is empty.
+    /// Lists the keys under `prefix`. If `separator` is not empty, keys are grouped up to the next separator.
     pub(super) async fn keys(&self, prefix: &Key, separator: &'static str) -> Result<Vec<Key>, Failure> {
         let request = kv::Request::Keys { prefix: prefix.clone(), separator: separator.into(), read: stale() };
         take!(self.read(request.into()), Response::KvKeys(read) => read.value)
@@ -307,9 +318,9 @@ impl<'r> Reader<'r> {
         take!(self.read(request.into()), Response::KvEntries(read) => read.value)
     }
 
-    /// Returns all locked keys. The API cannot list only those, so this reads all keys and filters them.
+    /// Returns all locked keys. The API cannot list only locked keys, so this function reads all keys and filters them.
     pub(super) async fn locks(&self) -> Result<Entries, Failure> {
-        self.sift(self.entries(&Key::new()).await?, |entry| entry.session.is_some()).await
+        self.filter_rows(self.entries(&Key::new()).await?, |entry| entry.session.is_some()).await
     }
 
     pub(super) async fn sessions(&self) -> Result<Vec<Arc<Session>>, Failure> {
@@ -334,14 +345,17 @@ impl<'r> Reader<'r> {
         take!(self.call(request.into(), timeout), Response::AclRecords(read) => read.value)
     }
 
-    /// Returns the latest `events` that a server has recorded, and the times of the failing checks if `with_failing` is set. A failure
-    /// is not recorded, because servers of earlier releases reject the call.
+    /// Returns the latest events that a server has recorded. `events` is the maximum number of events. If
+    /// `with_failing` is set, also returns the times at which checks started failing.
+    ///
+    /// A failure of this call does not mark the page as failed, because servers of earlier releases always reject the
+    /// call.
     pub(super) async fn activity(&self, events: usize, with_failing: bool) -> Result<Activity, Failure> {
         let request =
             |events, with_failing| Request::from(operator::Request::Activity { events, with_failing, read: stale() });
         let unrecorded = Self::new(self.visitor);
         let mut activity: Activity =
-            take!(unrecorded.look(request(events, with_failing)), Response::Activity(it) => *it)?;
+            take!(unrecorded.read_optional(request(events, with_failing)), Response::Activity(it) => *it)?;
         if events > 0 {
             self.sources().newest_event =
                 Some((self.visitor.call(request(1, false)), activity.events.first().cloned()));
@@ -358,45 +372,46 @@ impl<'r> Reader<'r> {
     }
 
     pub(super) async fn datacenters(&self) -> Result<Vec<String>, Failure> {
-        take!(self.look(catalog::Request::Datacenters.into()), Response::Datacenters(names) => names)
+        take!(self.read_optional(catalog::Request::Datacenters.into()), Response::Datacenters(names) => names)
     }
 
-    /// Returns the members of one of the agent's own gossip pools.
+    /// Returns the members of the local agent's LAN or WAN gossip pool.
     pub(super) async fn members(&self, wan: bool) -> Result<Vec<Member>, Failure> {
-        take!(self.look(agent::Request::Members { wan }.into()), Response::Members(members) => members)
+        take!(self.read_optional(agent::Request::Members { wan }.into()), Response::Members(members) => members)
     }
 
     pub(super) async fn leader(&self) -> Result<Option<SocketAddr>, Failure> {
-        take!(self.look(status::Request::Leader.into()), Response::Leader(leader) => leader)
+        take!(self.read_optional(status::Request::Leader.into()), Response::Leader(leader) => leader)
     }
 
     pub(super) async fn voters(&self) -> Result<Vec<SocketAddr>, Failure> {
-        take!(self.look(status::Request::Peers.into()), Response::Peers(voters) => voters)
+        take!(self.read_optional(status::Request::Peers.into()), Response::Peers(voters) => voters)
     }
 
     pub(super) async fn raft_servers(&self) -> Result<Vec<RaftServer>, Failure> {
         let request = operator::Request::RaftConfiguration { read: stale() };
-        take!(self.look(request.into()), Response::RaftConfiguration(configuration) => configuration.servers)
+        take!(self.read_optional(request.into()), Response::RaftConfiguration(configuration) => configuration.servers)
     }
 
     pub(super) async fn server_health(&self) -> Result<Health, Failure> {
-        take!(self.look(operator::Request::AutopilotHealth.into()), Response::Health(health) => health)
+        take!(self.read_optional(operator::Request::AutopilotHealth.into()), Response::Health(health) => health)
     }
 
     pub(super) async fn autopilot(&self) -> Result<Autopilot, Failure> {
         let request = operator::Request::AutopilotConfiguration { read: stale() };
-        take!(self.look(request.into()), Response::Autopilot(settings) => settings)
+        take!(self.read_optional(request.into()), Response::Autopilot(settings) => settings)
     }
 
     pub(super) async fn read(&self, request: Request) -> Result<Response, Failure> {
         self.call(request, READ_TIMEOUT).await
     }
 
-    async fn look(&self, request: Request) -> Result<Response, Failure> {
+    async fn read_optional(&self, request: Request) -> Result<Response, Failure> {
         self.call(request, SHORT_TIMEOUT).await
     }
 
-    /// Makes a call. If the call supports blocking, records a blocking query that waits for its result to change.
+    /// Makes a call. If the call supports blocking, also records a blocking query for live updates. That query waits
+    /// for the call's result to change.
     async fn call(&self, request: Request, limit: Duration) -> Result<Response, Failure> {
         let mut call = self.visitor.call(request);
         let reply = timeout(limit, (self.visitor.ui.call)(call.clone())).await;

@@ -1,4 +1,4 @@
-//! Renders the page for a URL.
+//! Renders the page for a URL, for both full page loads and live updates.
 
 use std::time::Duration;
 
@@ -12,25 +12,27 @@ use super::reader::{Failure, POLL, Reader, Sources, Visitor};
 use super::widgets::Content;
 use super::{access, activity, find, frame, keys, locks, nodes, overview, servers, services, sign_in};
 
-/// The render cooldown as a multiple of the render time. However busy the cluster is, a tab thus uses less than 1 % of a core, unless its
-/// page is so slow that `LONGEST_REST` caps the cooldown.
-const REST_FACTOR: u32 = 150;
+/// The factor for the render cooldown, which is the minimum delay between two renderings of a page. The cooldown is the
+/// last rendering time multiplied by this factor. This limits a tab to less than 1 % of a CPU core, even in a busy
+/// cluster. A very slow page can use more, because `MAX_COOLDOWN` caps the cooldown.
+const COOLDOWN_FACTOR: u32 = 150;
 
-/// The bounds of the render cooldown.
-const SHORTEST_REST: Duration = Duration::from_millis(250);
-pub(super) const LONGEST_REST: Duration = Duration::from_secs(10);
+/// The lower and upper bounds of the delay between two renderings of a page.
+const MIN_COOLDOWN: Duration = Duration::from_millis(250);
+pub(super) const MAX_COOLDOWN: Duration = Duration::from_secs(10);
 
-/// A page without its frame and banner.
+/// A rendered page, without the surrounding layout and the banner.
 pub(super) struct Rendered {
     /// The navigation bar with the sections, the search field and the token.
     pub(super) bar: Markup,
     pub(super) content: Content,
     pub(super) sources: Sources,
     /// The render cooldown: the minimum time before the page is rendered again.
-    pub(super) rest: Duration,
+    pub(super) cooldown: Duration,
 }
 
-/// Renders a page. `draft` is the response to a form, which takes the place of the page's content.
+/// Renders a page. If `draft` is given, it holds the response to a form submission and replaces the page's normal
+/// content.
 pub(super) async fn render(visitor: Visitor<'_>, draft: Option<Content>) -> Rendered {
     let has_draft = draft.is_some();
     let _turn = visitor.ui.renderings.acquire().await;
@@ -48,8 +50,8 @@ pub(super) async fn render(visitor: Visitor<'_>, draft: Option<Content>) -> Rend
     let bar = frame::bar(visitor, &token, &datacenters.unwrap_or_default());
     let sources = reader.into_sources();
     // Time spent waiting for an unresponsive server is not CPU time, so it does not lengthen the cooldown.
-    let rest = if sources.has_failed { POLL } else { start.elapsed() * REST_FACTOR };
-    Rendered { bar, content, sources, rest: rest.clamp(SHORTEST_REST, LONGEST_REST) }
+    let cooldown = if sources.has_failed { POLL } else { start.elapsed() * COOLDOWN_FACTOR };
+    Rendered { bar, content, sources, cooldown: cooldown.clamp(MIN_COOLDOWN, MAX_COOLDOWN) }
 }
 
 async fn content(reader: &Reader<'_>, draft: Option<Content>) -> Result<Content, Failure> {

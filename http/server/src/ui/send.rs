@@ -1,4 +1,4 @@
-//! The UI's responses and its embedded static files.
+//! Builds the UI's HTTP responses and serves its embedded static files.
 
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::sync::LazyLock;
@@ -42,7 +42,7 @@ pub(super) const ICON: Asset =
 
 const ASSETS: [Asset; 6] = [STYLE, SCRIPT, EDITING_STYLE, EDITING_SCRIPT, HANDOVER_SCRIPT, ICON];
 
-/// A digest of all static files. An open tab uses it to detect that the agent was upgraded.
+/// A digest of all static files. An open browser tab compares digests to detect that the agent was upgraded.
 pub(super) static VERSION: LazyLock<String> = LazyLock::new(|| format!("{:x}", digest(&ASSETS)));
 
 impl Asset {
@@ -65,7 +65,7 @@ pub(super) fn asset(path: &[u8]) -> Option<HttpResponse> {
     Some(response(StatusCode::OK, asset.kind, "max-age=31536000, immutable", Bytes::from_static(asset.text.as_bytes())))
 }
 
-/// A long page and its memory reservation, which is held until the page has been sent.
+/// A large page and its memory reservation, which is held until the page has been sent.
 struct Counted {
     html: String,
     _memory: OwnedSemaphorePermit,
@@ -77,13 +77,14 @@ impl AsRef<[u8]> for Counted {
     }
 }
 
-/// Returns the response for a page. A long page is charged to the memory pool for responses.
+/// Returns the response for a page. A large page counts towards the memory limit for responses.
 pub(super) async fn page(status: StatusCode, page: Markup, memory: &Memory, client: &Client) -> HttpResponse {
     let html = page.into_string();
     let body = if html.len() <= CHUNK_BYTES {
         Bytes::from(html)
     } else {
-        // Do not wait for memory: the rendered page would stay allocated and uncharged during the wait.
+        // Do not wait for memory. During the wait, the rendered page would use memory without counting towards the
+        // limit.
         let Some(memory) = memory.reserve(html.len(), Instant::now()).await else { return memory::busy() };
         client.note_large_answer();
         Bytes::from_owner(Counted { html, _memory: memory })

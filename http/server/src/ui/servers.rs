@@ -1,4 +1,4 @@
-//! The servers page: Raft and autopilot status, the datacenters, and the members of the gossip pool.
+//! Renders the servers page: the raft and autopilot status, the datacenters, and the members of the gossip pool.
 
 use std::net::SocketAddr;
 
@@ -9,15 +9,15 @@ use lictor_core::duration;
 use maud::{Markup, html};
 
 use super::actions;
-use super::banner::{ailment, is_server, raft_address};
+use super::banner::{describe_problem, is_server, raft_address};
 use super::health::Status;
 use super::place::{Page, Place};
 use super::reader::{Failure, Reader};
 use super::widgets::{
-    Content, Paged, ROWS, Row, Search, heading, link, list, name, nothing, number, search_field, table, unread,
+    Content, Paged, ROWS, Row, Search, heading, link, list, load_error, name, nothing, number, search_field, table,
 };
 
-/// Renders the page from whichever calls succeed, because the page is needed most when calls fail.
+/// Renders the servers page from whichever calls succeed. Operators need this page most when some calls fail.
 pub(super) async fn page(reader: &Reader<'_>) -> Content {
     reader.poll();
     let pool = async { if reader.visitor.is_local() { reader.members(false).await } else { Ok(Vec::new()) } };
@@ -29,10 +29,10 @@ pub(super) async fn page(reader: &Reader<'_>) -> Content {
         @match pool {
             _ if !reader.visitor.is_local() => {
                 h2 { "Members" }
-                p.empty { "Only the agents of " (reader.place.datacenter) " can list the members of its gossip pool." }
+                p.empty { "Only the agents of " (reader.place.datacenter) "can list the members of that datacenter's gossip pool." }
             },
             Ok(pool) => (members(reader, pool)),
-            Err(failure) => { h2 { "Members" } (unread(&failure)) },
+            Err(failure) => { h2 { "Members" } (load_error(&failure)) },
         }
     };
     Content::new("Servers", &body)
@@ -54,7 +54,7 @@ async fn servers(reader: &Reader<'_>, pool: &[Member]) -> Markup {
                 }
             };
         }
-        Err(failure) => return unread(&failure),
+        Err(failure) => return load_error(&failure),
     };
     let rows = html! {
         @for server in servers.iter().take(ROWS) {
@@ -90,10 +90,10 @@ fn health_table(reader: &Reader<'_>, health: &Health) -> Markup {
                     " " (server_link(place, server.node.as_deref(), server.address))
                 }
                 td { @if server.leader { strong { (role(true, true)) } } @else { (role(false, server.voter)) } }
-                td { @if server.healthy { "healthy" } @else { span.ailing { (ailment(server)) } } }
+                td { @if server.healthy { "healthy" } @else { span.ailing { (describe_problem(server)) } } }
                 td.num.optional {
                     @match usize::try_from(newest - server.last_index.0).unwrap_or(usize::MAX) {
-                        // A new leader does not know the last index of a server that has not responded to it.
+                        // A new leader does not know a server's last index until that server has responded.
                         _ if server.last_index.0 == 0 => "unknown",
                         0 => "none",
                         1 => "1 entry",
@@ -137,7 +137,8 @@ fn autopilot(settings: &Autopilot) -> Markup {
     }
 }
 
-/// Renders the datacenters, with server counts from the agent's gossip pools where available.
+/// Renders the datacenters. A datacenter's entry includes its number of servers if the agent's gossip pools provide
+/// that number.
 fn datacenter_list(reader: &Reader<'_>, mut names: Vec<String>, pool: &[Member], wan: &[Member]) -> Markup {
     let place = reader.place;
     names.sort();

@@ -1,4 +1,4 @@
-//! The service pages: the list of all services, and the instances of one service.
+//! Renders the service pages: the list of all services, and the instances of one service.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -16,16 +16,18 @@ use super::reader::{Failure, Reader};
 use super::survey::Survey;
 use super::widgets::{Content, Paged, Search, count, heading, link, metadata, more, name, nothing, number, tags};
 
-/// The maximum number of failure causes that a row names, and of nodes per cause.
+/// The maximum number of failure causes that a row lists. Also limits the number of nodes that are listed for each
+/// cause.
 const NAMED: usize = 3;
 
-/// The maximum number of checks shown per instance, of prepared queries per service, and of tags per row.
+/// The maximum number of items shown in a list. The limit applies to an instance's checks, a service's prepared queries
+/// and a row's tags.
 const SHOWN: usize = 8;
 
 const COLUMNS: [Column; 5] =
     [("Service", "name"), ("State", "state"), ("Available", ""), ("~Cause", ""), ("~Tags", "tags")];
 
-/// Renders the `opened` service, or else the list of services.
+/// Renders the service whose name is `opened`. If `opened` is `None`, renders the list of all services.
 pub(super) async fn page(reader: &Reader<'_>, opened: Option<&str>) -> Result<Content, Failure> {
     match opened {
         Some(name) => service(reader, name).await,
@@ -33,7 +35,8 @@ pub(super) async fn page(reader: &Reader<'_>, opened: Option<&str>) -> Result<Co
     }
 }
 
-/// Renders one page of the list. The failing checks determine the order, so healthy services are read only for the visible rows.
+/// Renders one page of the service list. Sorting needs only the failing checks. The instances of a healthy service are
+/// therefore read only if the service's row is visible.
 async fn list(reader: &Reader<'_>) -> Result<Content, Failure> {
     let (place, search) = (reader.place, Search::of(reader.place));
     let (names, survey) = tokio::try_join!(reader.services(), Survey::take(reader, 0))?;
@@ -83,7 +86,7 @@ fn row(place: &Place, service: &str, all_tags: &[String], instances: &[Instance]
                 @match state {
                     _ if instances.is_empty() => "your token cannot read any node that runs this service",
                     Status::Unchecked => "an instance has no health check",
-                    _ => (name(&why(instances))),
+                    _ => (name(&describe_causes(instances))),
                 }
             }
             td.tags.optional { (tags(&all_tags[..all_tags.len().min(SHOWN)])) (more(all_tags.len(), SHOWN)) }
@@ -91,7 +94,7 @@ fn row(place: &Place, service: &str, all_tags: &[String], instances: &[Instance]
     }
 }
 
-/// Returns the state of a service: critical if it is down, and a warning if it is degraded.
+/// Returns a service's overall status: `Critical` if the service is down, and `Warning` if it is degraded.
 fn state_of(instances: &[Instance]) -> Status {
     match instances.iter().map(status_of).min() {
         Some(Status::Critical) if available(instances) > 0 => Status::Warning,
@@ -99,8 +102,8 @@ fn state_of(instances: &[Instance]) -> Status {
     }
 }
 
-/// Describes the most frequent causes of failure, and the nodes that each affects.
-fn why(instances: &[Instance]) -> String {
+/// Describes the most frequent causes of failure, and the nodes that each cause affects.
+fn describe_causes(instances: &[Instance]) -> String {
     let mut causes: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
     for Instance { node, service, checks } in instances {
         if let (_, Some(check)) = Status::of_instance(service, checks) {
@@ -109,13 +112,14 @@ fn why(instances: &[Instance]) -> String {
     }
     let mut causes: Vec<_> = causes.into_iter().collect();
     causes.sort_by_key(|(_, nodes)| Reverse(nodes.len()));
-    let described =
-        causes.iter().map(|(cause, nodes)| format!("{}: {cause}", first(nodes.iter().map(|node| name(node)), ", ")));
-    first(described.map(Cow::Owned), " · ")
+    let described = causes
+        .iter()
+        .map(|(cause, nodes)| format!("{}: {cause}", join_first(nodes.iter().map(|node| name(node)), ", ")));
+    join_first(described.map(Cow::Owned), " · ")
 }
 
-/// Joins the first `NAMED` texts and appends the number of remaining ones.
-fn first<'t>(texts: impl ExactSizeIterator<Item = Cow<'t, str>>, separator: &str) -> String {
+/// Joins the first `NAMED` texts with `separator`, and appends the number of omitted texts.
+fn join_first<'t>(texts: impl ExactSizeIterator<Item = Cow<'t, str>>, separator: &str) -> String {
     let others = texts.len().saturating_sub(NAMED);
     let named = texts.take(NAMED).collect::<Vec<_>>().join(separator);
     if others == 0 { named } else { format!("{named} and {} more", number(others)) }
@@ -130,7 +134,7 @@ fn available(instances: &[Instance]) -> usize {
     instances.iter().filter(|instance| !matches!(status_of(instance), Status::Critical | Status::Maintenance)).count()
 }
 
-/// Returns the address at which a service is reached.
+/// Formats a service's address and port. The address defaults to the node's address.
 pub(super) fn address(service: &Service, node: &Node) -> String {
     let host = name(if service.address.is_empty() { &node.address } else { &service.address });
     match service.port {
@@ -172,7 +176,7 @@ async fn service(reader: &Reader<'_>, service: &str) -> Result<Content, Failure>
     Ok(Content::new(service, &body))
 }
 
-/// Renders an instance with its failing checks. The other checks and the metadata are folded.
+/// Renders a service instance with its failing checks. The other checks and the metadata are collapsed.
 fn instance(reader: &Reader<'_>, onsets: &Onsets, instance: &Instance) -> Markup {
     let Instance { node, service, checks } = instance;
     let (status, checks) = (status_of(instance), Checks::of(checks));

@@ -1,4 +1,5 @@
-//! What a visitor without a token sees. An empty result may hide an outage, so it is never shown as a healthy cluster.
+//! Renders the sign-in forms and the notice for visitors without a token. ACL filtering can hide an outage from these
+//! visitors, so an empty result is never presented as a healthy cluster.
 
 use lictor_core::api::kv::Key;
 use maud::{Markup, html};
@@ -7,8 +8,8 @@ use warp::http::StatusCode;
 use super::reader::Reader;
 use super::widgets::Content;
 
-/// Returns the content for a visitor without a token: the sign-in form if the anonymous token cannot read the page, or else the page
-/// below a notice.
+/// Adapts `content` for a visitor without a token. Returns the sign-in form if the anonymous token cannot read the
+/// page. Otherwise returns the page with a notice above it.
 pub(super) async fn for_anonymous(reader: &Reader<'_>, content: Content) -> Content {
     if content.status == StatusCode::FORBIDDEN && reader.visitor.ui.restrictions.is_empty()
         || sees_nothing(reader).await
@@ -25,9 +26,10 @@ pub(super) async fn for_anonymous(reader: &Reader<'_>, content: Content) -> Cont
     Content { body, ..content }
 }
 
-/// Returns whether the token can read no node, no service and no key. A running cluster always has a node.
+/// Returns whether ACLs hide all nodes, services and keys from the token. A running cluster always has a node, so only
+/// ACLs can cause all results to be empty.
 async fn sees_nothing(reader: &Reader<'_>) -> bool {
-    // The page is rendered again at the next long poll, so these reads need no blocking queries.
+    // Use a separate reader so that these reads are not watched. The next long poll renders the page again anyway.
     let (reader, root) = (Reader::new(reader.visitor), Key::new());
     reader.nodes().await.is_ok_and(|nodes| nodes.is_empty())
         && reader.services().await.is_ok_and(|services| services.is_empty())
@@ -38,7 +40,7 @@ fn page(status: StatusCode) -> Content {
     let body = html! {
         div.gate {
             h1 tabindex="-1" { "Sign in" }
-            p.soft { "This cluster uses access control. Without a token, its health is unknown." }
+            p.soft { "This cluster uses access control. Without a token, this page cannot show the cluster's health." }
             form.scripted method="dialog" { (fields("first-secret", "first-refusal")) div.buttons { button.primary { "Sign in" } } }
             noscript { p { "Signing in requires JavaScript." } }
         }
@@ -63,12 +65,12 @@ pub(super) fn dialog() -> Markup {
     }
 }
 
-/// Renders the token field. It has no `name`, so that a browser never submits it with a form.
+/// Renders the token field. The field has no `name` attribute, so that a browser never submits the token with a form.
 fn fields(id: &str, refusal: &str) -> Markup {
     html! {
         label for=(id) { "ACL token secret" }
         input id=(id) type="password" required pattern=r"\s*[!-~]+\s*" autocomplete="off";
-        p.soft { "The token is not stored. Your open tabs share it until you sign out or close the last one." }
+        p.soft { "The token is not saved. Your open tabs share it until you sign out or close the last tab." }
         div id=(refusal) role="alert" {}
     }
 }

@@ -1,4 +1,4 @@
-//! Collects the failing checks of a datacenter, and the lookups that are needed to group them by cause.
+//! Collects a datacenter's failing checks and groups them by cause, for the overview and the service list.
 
 use std::sync::Arc;
 
@@ -10,24 +10,27 @@ use maud::{Markup, html};
 
 use super::reader::{Failure, Reader};
 
-/// The maximum number of failing nodes whose services are looked up. Each lookup takes one call.
+/// The maximum number of failing nodes for which the survey looks up services. Each lookup takes one call.
 const FAILING_NODES: usize = 256;
 
-/// The maximum number of affected services whose instances are counted. Each count takes one call.
+/// The maximum number of affected services for which the survey counts instances. Each count takes one call.
 const COUNTED_SERVICES: usize = 256;
 
-/// The causes of all failures that the token can read.
+/// The causes of all failures that are visible to the token.
 pub(super) struct Survey {
     pub(super) report: Report,
-    /// Whether every lookup was made.
+    /// Whether the survey made all of its lookups. Lookups are skipped if there are too many failing nodes or affected
+    /// services.
     is_complete: bool,
 }
 
 impl Survey {
-    /// Reads and groups the failing checks. The page is rendered again when a check changes, or one of the first `watched` services.
+    /// Reads the failing checks and groups them by cause. The page is rendered again when a check or a watched service
+    /// changes. Only the first `watched` affected services are watched.
     pub(super) async fn take(reader: &Reader<'_>, watched: usize) -> Result<Self, Failure> {
         let mut findings = Findings::new(failing(reader).await?);
-        // The lookups are too many to watch with blocking queries. Their results rarely change unless the checks change too.
+        // There are too many lookups to watch with blocking queries. Their results rarely change unless the checks
+        // change too.
         let unwatched = &Reader::new(reader.visitor);
         let (nodes, mut reads) = (findings.failing_nodes(), Vec::new());
         for node in nodes.iter().take(FAILING_NODES) {
@@ -56,8 +59,8 @@ impl Survey {
         html! {
             @if !self.is_complete {
                 p.notice.warn {
-                    "Too many nodes or services are failing to look up all of them. Some services may be in a worse state \
-                    than this page counts. A service's own page is always accurate."
+                    "Too many nodes or services are failing for this page to look up all of them. Some services may \
+                     be in a worse state than shown here. A service's own page is always accurate."
                 }
             }
         }

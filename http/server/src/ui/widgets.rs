@@ -1,4 +1,5 @@
-//! Components that pages share. User-supplied texts and lists are truncated here, so that the size of a page is bounded.
+//! Renders the components that pages share. User-supplied text and lists are truncated here, so that the size of a page
+//! is bounded.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,16 +12,17 @@ use super::clock::Moment;
 use super::place::Place;
 use super::reader::Failure;
 
-/// Rows on one page of a list.
+/// The number of rows on one page of a list.
 pub(super) const ROWS: usize = 50;
 
-/// The maximum number of bytes of a name that are shown.
+/// The maximum number of bytes of a name to display.
 const NAME_BYTES: usize = 512;
 
-/// The length up to which a name fits into every column.
+/// The maximum length of a short name, in bytes. A short name fits in any column, so only longer names get `<wbr>` line
+/// break hints.
 const UNBROKEN_BYTES: usize = 16;
 
-/// The maximum number of tags, and of metadata pairs, that are shown.
+/// The maximum number of tags or metadata pairs to display.
 const MAX_TAGS: usize = 32;
 
 /// The main part of a page, or one of its panes.
@@ -50,12 +52,12 @@ impl Content {
             Failure::Denied(_) => ("Permission denied", "Sign in with a token that is allowed to read this page."),
             Failure::Other(..) => ("Request failed", "This page retries automatically."),
         };
-        Self { status: failure.status(), ..Self::new(title, &html! { (unread(failure)) p.soft { (advice) } }) }
+        Self { status: failure.status(), ..Self::new(title, &html! { (load_error(failure)) p.soft { (advice) } }) }
     }
 }
 
 /// Renders a notice that explains why a read failed.
-pub(super) fn unread(failure: &Failure) -> Markup {
+pub(super) fn load_error(failure: &Failure) -> Markup {
     html! { p.notice.warn { "Cannot load this data: " (failure.to_string()) "." } }
 }
 
@@ -79,10 +81,10 @@ impl Search {
 
 /// Renders the search field that filters a page's list.
 pub(super) fn search_field(place: &Place, label: &str) -> Markup {
-    let (path, odd_name) = place.path();
+    let (path, query_name) = place.path();
     html! {
         form.filter #filter role="search" aria-label=(label) action=(path) {
-            @if let Some(name) = odd_name { input type="hidden" name="name" value=(String::from_utf8_lossy(name)); }
+            @if let Some(name) = query_name { input type="hidden" name="name" value=(String::from_utf8_lossy(name)); }
             @for (name, value) in [("state", &place.state), ("sort", &place.sort)] {
                 @if !value.is_empty() { input type="hidden" name=(name) value=(value); }
             }
@@ -91,7 +93,7 @@ pub(super) fn search_field(place: &Place, label: &str) -> Markup {
     }
 }
 
-/// Renders the message for an empty list of `things`.
+/// Renders the message for an empty list. `things` is the plural noun for the list's items.
 pub(super) fn nothing(place: &Place, things: &str) -> Markup {
     html! {
         p.empty {
@@ -109,12 +111,12 @@ pub(super) struct Paged<'r, T> {
 }
 
 impl<'r, T> Paged<'r, T> {
-    /// Returns the page of the list that `place` selects.
+    /// Returns the page of `rows` that is selected by `place.list_page`.
     pub(super) fn list(place: &Place, rows: &'r [T]) -> Self {
         Self::new(rows, place.list_page, "Pages of the list", &|list_page| Place { list_page, ..place.clone() })
     }
 
-    /// Returns the page of the detail pane that `place` selects.
+    /// Returns the page of `rows` that is selected by `place.detail_page`.
     pub(super) fn detail(place: &Place, rows: &'r [T]) -> Self {
         Self::new(rows, place.detail_page, "Pages", &|detail_page| Place { detail_page, ..place.clone() })
     }
@@ -143,11 +145,11 @@ pub(super) struct Row {
     pub(super) is_current: bool,
     pub(super) icon: Markup,
     pub(super) name: String,
-    /// Short text at the end of the line.
+    /// A short text shown at the end of the row, such as a count.
     pub(super) figure: String,
     /// Whether `figure` is highlighted.
     pub(super) is_alarming: bool,
-    /// Second line; empty for none.
+    /// The text for a second line, or an empty string for none.
     pub(super) note: String,
 }
 
@@ -172,7 +174,7 @@ impl Render for Row {
     }
 }
 
-/// Returns a list, or nothing if there are no rows.
+/// Renders a list, or nothing if there are no rows.
 pub(super) fn list(rows: &[Row]) -> Markup {
     html! { @if !rows.is_empty() { ul.list { @for row in rows { (row) } } } }
 }
@@ -182,7 +184,8 @@ pub(super) fn heading(title: &str, count: usize) -> Markup {
     html! { h2 { (title) " " span.num { (number(count)) } } }
 }
 
-/// Renders a table. Narrow screens hide a column whose title starts with `~` and whose cells have the class `optional`.
+/// Renders a table. To hide a column on narrow screens, start its title with `~` and give its cells the class
+/// `optional`.
 pub(super) fn table(label: &str, titles: &[&str], rows: &Markup) -> Markup {
     scrolling_table(label, &html! { @for title in titles { (column_header(title)) } }, rows)
 }
@@ -197,12 +200,12 @@ pub(super) fn scrolling_table(label: &str, headers: &Markup, rows: &Markup) -> M
     html! { div.table role="group" aria-label=(label) tabindex="0" { table { thead { tr { (headers) } } tbody { (rows) } } } }
 }
 
-/// Returns a term with its value, for a `dl`.
+/// Renders a term and its value for a `dl` element.
 pub(super) fn fact(term: &str, value: impl Render) -> Markup {
     html! { dt { (name(term)) } dd { (value) } }
 }
 
-/// Renders up to `MAX_TAGS` metadata pairs with non-empty values, for a `dl`.
+/// Renders up to `MAX_TAGS` metadata pairs for a `dl` element, skipping empty values.
 pub(super) fn metadata(meta: &BTreeMap<String, String>) -> Markup {
     html! { @for (key, value) in meta.iter().filter(|(_, value)| !value.is_empty()).take(MAX_TAGS) { (fact(key, name(value))) } }
 }
@@ -225,7 +228,7 @@ pub(super) fn link(to: &Place, text: &str) -> Markup {
     html! { a href=(to) { (breakable(text)) } }
 }
 
-/// Renders a name so that a line can break after each of its parts instead of within a word.
+/// Renders a name with a line break hint after each separator, so that the name does not wrap in the middle of a word.
 pub(super) fn breakable(text: &str) -> Markup {
     let text = name(text);
     let separator = if text.contains('/') { '/' } else { '.' };
@@ -273,7 +276,7 @@ pub(super) fn number(number: usize) -> String {
     }
 }
 
-/// Formats a count and a noun, appending "s" for the plural.
+/// Formats a count and a noun, appending "s" to the noun unless the count is 1.
 pub(super) fn count(count: usize, thing: &str) -> String {
     format!("{} {thing}{}", number(count), if count == 1 { "" } else { "s" })
 }
@@ -283,7 +286,7 @@ pub(super) fn name(text: &str) -> Cow<'_, str> {
     clip(text, NAME_BYTES)
 }
 
-/// Truncates a text to at most `bytes` bytes, and appends an ellipsis if anything was removed.
+/// Truncates `text` to at most `bytes` bytes, and appends an ellipsis if anything was removed.
 pub(super) fn clip(text: &str, bytes: usize) -> Cow<'_, str> {
     if text.len() <= bytes { text.into() } else { format!("{}…", &text[..text.floor_char_boundary(bytes)]).into() }
 }
@@ -294,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn page_beyond_the_end_is_the_last_one() {
+    fn page_number_past_the_end_selects_the_last_page() {
         let rows: Vec<_> = (0..=2 * ROWS).collect();
         let place = |list_page| Place { list_page, ..Place::new("dc1", Page::Servers) };
         assert_eq!(Paged::list(&place(1), &rows).rows, &rows[ROWS..2 * ROWS]);
@@ -305,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_cut_between_characters_and_numbers_grouped() {
+    fn clip_respects_character_boundaries_and_numbers_are_grouped() {
         assert_eq!((&*clip("aéb", 2), &*clip("aéb", 4)), ("a…", "aéb"));
         assert_eq!([0, 999, 1000, 12_003_040].map(number), ["0", "999", "1,000", "12,003,040"]);
     }

@@ -1,4 +1,4 @@
-//! ACL tokens over HTTP: ways to send them, order of checks, and management.
+//! Tests ACL tokens over HTTP: the ways to send a token, the order of checks, and token management.
 
 use std::future::{Ready, ready};
 use std::sync::{Arc, Mutex};
@@ -10,10 +10,10 @@ use lictor_http::Options;
 
 use crate::client::Server;
 
-/// Calls received by an agent, with their tokens.
+/// The calls that the mock agent has received, each with its token.
 type Calls = Arc<Mutex<Vec<(api::Request, Option<String>)>>>;
 
-/// Creates a mock agent that grants every permission to the token `good` and records all calls.
+/// Creates a mock agent that records all calls. The mock grants every permission to the token `good`.
 fn agent() -> (Calls, impl Fn(Call) -> Ready<Reply> + Send + Sync) {
     let calls = Calls::default();
     let recorded = calls.clone();
@@ -37,15 +37,15 @@ fn agent() -> (Calls, impl Fn(Call) -> Ready<Reply> + Send + Sync) {
     (calls, call)
 }
 
-fn controlled() -> Options {
+fn acl_options() -> Options {
     let (datacenter, acl_datacenter) = ("dc1".to_owned(), Some("dc1".to_owned()));
     Options { datacenter, acl_datacenter, remote_exec: true, ..Options::default() }
 }
 
 #[tokio::test]
-async fn token_sources_have_an_order() {
+async fn token_sources_follow_their_precedence() {
     let (calls, call) = agent();
-    let server = Server::start_with(&controlled(), call);
+    let server = Server::start_with(&acl_options(), call);
     let own = "X-Consul-Token: own\r\n";
     let other = "Authorization: Bearer other\r\n";
     for (query, headers, expected) in [
@@ -69,7 +69,7 @@ async fn token_sources_have_an_order() {
 #[tokio::test]
 async fn permission_is_checked_first() {
     let (calls, call) = agent();
-    let server = Server::start_with(&controlled(), call);
+    let server = Server::start_with(&acl_options(), call);
     let permit = |permission| api::Request::Acl(Request::Permit(permission));
     for (method, path, permission, denied) in [
         ("PUT", "/v1/exec", Permission::WriteExec, (403, "Permission denied")),
@@ -78,7 +78,7 @@ async fn permission_is_checked_first() {
         ("GET", "/v1/agent/monitor", Permission::ReadAgent, (403, "Permission denied")),
     ] {
         for (token, denied) in [("", denied), ("known", denied), ("nosuch", (403, "ACL not found"))] {
-            // Parameters and a body that would be refused as well.
+            // The parameters and the body are invalid too, but the permission error must come first.
             let path = format!("{path}?dc=elsewhere&loglevel=nosuch&token={token}");
             let answer = server.client().request(method, &path, b"{").await;
             assert_eq!((answer.status, answer.text()), denied, "{method} {path} {token}");
@@ -94,9 +94,9 @@ async fn permission_is_checked_first() {
 }
 
 #[tokio::test]
-async fn tokens_are_managed() {
+async fn tokens_can_be_created_cloned_and_destroyed() {
     let (calls, call) = agent();
-    let server = Server::start_with(&controlled(), call);
+    let server = Server::start_with(&acl_options(), call);
     let made = server.client().request("PUT", "/v1/acl/create?token=good", br#"{"ID": "x", "Name": "n"}"#).await;
     assert_eq!((made.status, made.text()), (200, r#"{"ID":"x"}"#));
     assert_eq!(made.header("x-consul-index"), None);

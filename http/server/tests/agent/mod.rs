@@ -1,4 +1,4 @@
-//! Agent and process endpoints over HTTP.
+//! Tests the `/v1/agent` endpoints, including those that the host process handles.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -17,7 +17,7 @@ use lictor_http::{Hooks, Options};
 use crate::client::{Server, until};
 use crate::{blocker, recorder};
 
-/// Returns the call that a request makes.
+/// Sends a request and returns the resulting call to the agent.
 async fn call_of(method: &str, target: &str, body: &str) -> Call {
     let (calls, call) = recorder();
     let server = Server::start(call);
@@ -27,43 +27,46 @@ async fn call_of(method: &str, target: &str, body: &str) -> Call {
     calls.lock().unwrap().pop().unwrap()
 }
 
-async fn asks(method: &str, target: &str, request: Request) {
-    // The token is empty rather than `None`, because a call without a token would count as coming from the agent's owner.
+async fn assert_request(method: &str, target: &str, request: Request) {
+    // The token is empty rather than `None`, because a call without a token would have the host process's privileges.
     let expected = Call { token: Some(String::new()), ..Call::new(request) };
     assert_eq!(call_of(method, target, "").await, expected, "{target}");
 }
 
 #[tokio::test]
-async fn each_path_asks_for_its_own() {
+async fn each_path_maps_to_its_request() {
     let (addresses, wan) = (|to: &str| vec![to.to_owned()], false);
-    asks("GET", "/v1/agent/join/10.0.0.1:8301", Request::Join { addresses: addresses("10.0.0.1:8301"), wan }).await;
-    asks("PUT", "/v1/agent/join/?wan=1&dc=x", Request::Join { addresses: addresses(""), wan: true }).await;
-    asks("GET", "/v1/agent/force-leave/a%20b", Request::ForceLeave { node: "a b".into(), prune: false }).await;
-    asks("PUT", "/v1/agent/force-leave/a?prune", Request::ForceLeave { node: "a".into(), prune: true }).await;
-    asks("PUT", "/v1/agent/leave", Request::Leave).await;
-    asks("GET", "/v1/agent/service/deregister/s/1", Request::DeregisterService { id: "s/1".into() }).await;
-    asks("PUT", "/v1/agent/check/deregister/service:s", Request::DeregisterCheck { id: "service:s".into() }).await;
+    assert_request("GET", "/v1/agent/join/10.0.0.1:8301", Request::Join { addresses: addresses("10.0.0.1:8301"), wan })
+        .await;
+    assert_request("PUT", "/v1/agent/join/?wan=1&dc=x", Request::Join { addresses: addresses(""), wan: true }).await;
+    assert_request("GET", "/v1/agent/force-leave/a%20b", Request::ForceLeave { node: "a b".into(), prune: false })
+        .await;
+    assert_request("PUT", "/v1/agent/force-leave/a?prune", Request::ForceLeave { node: "a".into(), prune: true }).await;
+    assert_request("PUT", "/v1/agent/leave", Request::Leave).await;
+    assert_request("GET", "/v1/agent/service/deregister/s/1", Request::DeregisterService { id: "s/1".into() }).await;
+    assert_request("PUT", "/v1/agent/check/deregister/service:s", Request::DeregisterCheck { id: "service:s".into() })
+        .await;
     let update = |status: &str, output: &str| Request::UpdateCheck {
         id: "c".into(),
         status: status.into(),
         output: output.into(),
     };
-    asks("GET", "/v1/agent/check/pass/c", update("passing", "")).await;
-    asks("PUT", "/v1/agent/check/warn/c?note=hm+hm%0A", update("warning", "hm hm\n")).await;
-    asks("GET", "/v1/agent/check/fail/c?note=down%21", update("critical", "down!")).await;
+    assert_request("GET", "/v1/agent/check/pass/c", update("passing", "")).await;
+    assert_request("PUT", "/v1/agent/check/warn/c?note=hm+hm%0A", update("warning", "hm hm\n")).await;
+    assert_request("GET", "/v1/agent/check/fail/c?note=down%21", update("critical", "down!")).await;
     let reason = || String::from("a b");
-    asks(
+    assert_request(
         "PUT",
         "/v1/agent/maintenance?enable=1&reason=a%20b",
         Request::NodeMaintenance { enable: true, reason: reason() },
     )
     .await;
     let ended = Request::ServiceMaintenance { id: "s".into(), enable: false, reason: String::new() };
-    asks("PUT", "/v1/agent/service/maintenance/s?enable=False", ended).await;
+    assert_request("PUT", "/v1/agent/service/maintenance/s?enable=False", ended).await;
 }
 
 #[tokio::test]
-async fn bodies_are_definitions_and_reports() {
+async fn bodies_are_parsed_into_definitions_and_check_updates() {
     let call =
         call_of("PUT", "/v1/agent/service/register?token=t", r#"{"Name": "s", "Check": {}, "Token": "u"}"#).await;
     let checks = vec![CheckDefinition::default()];
@@ -80,7 +83,7 @@ async fn bodies_are_definitions_and_reports() {
 }
 
 #[tokio::test]
-async fn what_asks_for_nothing_is_registered() {
+async fn empty_and_unknown_fields_do_not_prevent_registration() {
     for body in [
         r#"{"Name": "s", "Check": null, "Checks": [null, {}, {"Interval": "10s"}]}"#,
         r#"{"Name": "s", "Kind": "", "Connect": {"Native": false, "SidecarService": null}, "SocketPath": ""}"#,
@@ -159,7 +162,7 @@ async fn invalid_requests_are_refused_in_consuls_wording() {
 }
 
 #[tokio::test]
-async fn errors_of_the_agent_have_their_status() {
+async fn agent_errors_map_to_status_codes() {
     for (target, error, status) in [
         ("/v1/agent/check/pass/c", Error::NoTtl("c".into()), 500),
         ("/v1/agent/service/maintenance/s?enable=true", Error::ServiceNotRegistered("s".into()), 404),
@@ -203,7 +206,7 @@ async fn registrations_are_listed_by_id() {
 }
 
 #[tokio::test]
-async fn version_is_that_of_the_owner() {
+async fn version_comes_from_the_agent_settings() {
     let config = Settings { version: "0.1.0".into(), revision: "17d74fb".into(), ..Settings::default() };
     let member = Member {
         name: "n".into(),
@@ -219,7 +222,7 @@ async fn version_is_that_of_the_owner() {
 }
 
 #[tokio::test]
-async fn the_pool_of_all_datacenters_needs_any_text() {
+async fn any_nonempty_wan_parameter_selects_the_wan_pool() {
     for (target, wan) in [("members", false), ("members?wan", false), ("members?wan=", false), ("members?wan=0", true)]
     {
         let (calls, call) = recorder();
@@ -230,7 +233,7 @@ async fn the_pool_of_all_datacenters_needs_any_text() {
 }
 
 #[tokio::test]
-async fn a_reload_goes_to_the_process() {
+async fn reload_calls_the_host_process_hook() {
     let count = Arc::new(AtomicUsize::new(0));
     let counted = count.clone();
     let hooks = Hooks::default().on_reload(move || {
@@ -250,7 +253,7 @@ async fn a_reload_goes_to_the_process() {
     assert_eq!(bare.client().get("/v1/agent/monitor").await.status, 501);
 }
 
-/// Guard that decrements the number of open log streams when it is dropped.
+/// A guard that decrements the number of open log streams when dropped.
 struct Listening(Arc<AtomicUsize>);
 
 impl Drop for Listening {
@@ -260,7 +263,7 @@ impl Drop for Listening {
 }
 
 #[tokio::test]
-async fn the_log_is_sent_as_it_comes_until_the_client_goes() {
+async fn monitor_streams_the_log_until_the_client_disconnects() {
     let open = Arc::new(AtomicUsize::new(0));
     let opened = open.clone();
     let hooks = Hooks::default().on_monitor(move |level| {

@@ -1,4 +1,4 @@
-//! Catalog, health and coordinates over HTTP.
+//! Tests the catalog, health and coordinate endpoints.
 
 use std::future::ready;
 use std::sync::{Arc, Mutex};
@@ -79,7 +79,7 @@ const SERVICE: &str = r#"{"ID":"s1","Service":"s","Tags":null,"Meta":{},"Address
 const CHECK: &str = r#"{"Node":"n","CheckID":"c","Name":"c name","Status":"passing","Notes":"","Output":"","ServiceID":"","ServiceName":"","ServiceTags":[],"Type":"","CreateIndex":5,"ModifyIndex":6}"#;
 
 #[tokio::test]
-async fn a_registration_is_read_from_the_body() {
+async fn registration_is_parsed_from_the_body() {
     let body = r#"{"Datacenter": "DC2", "Node": "n", "address": "10.0.0.1", "TaggedAddresses": {"wan": "1.2.3.4"}, "Bogus": 1,
         "Service": {"ID": "s1", "Service": "s", "Port": 80}, "Check": {"CheckID": "last", "Name": "l"},
         "Checks": [{"Name": "first", "ServiceID": "s1", "Status": "passing",
@@ -143,7 +143,7 @@ async fn invalid_registration_makes_no_call() {
 }
 
 #[tokio::test]
-async fn reads_have_their_parameters() {
+async fn read_parameters_are_passed_to_the_agent() {
     let call_for = async |target: &str| respond(Err(Error::NoLeader), "GET", target, "").await.1.unwrap();
     let meta = [("a".to_owned(), "b:c".to_owned()), ("d".to_owned(), String::new())];
     let call = call_for("/v1/catalog/service/a%2Fb?tag=&near=_agent&node-meta=a:b:c&node-meta=d&index=5&dc=dc2").await;
@@ -175,7 +175,7 @@ async fn reads_have_their_parameters() {
 }
 
 #[tokio::test]
-async fn failed_read_has_its_headers() {
+async fn failed_read_includes_the_query_headers() {
     for target in ["/v1/catalog/nodes?dc=x", "/v1/health/state/any?dc=x", "/v1/coordinate/nodes?dc=x"] {
         let (answer, _) = respond(Err(Error::NoPathToDatacenter), "GET", target, "").await;
         assert_eq!((answer.status, answer.text()), (500, "No path to datacenter"));
@@ -212,13 +212,13 @@ async fn nodes_and_services_have_consuls_json() {
 }
 
 #[tokio::test]
-async fn a_node_of_another_datacenter_is_shown_with_it() {
+async fn remote_node_is_labeled_with_its_datacenter() {
     let reply = Response::Nodes(read(vec![Arc::new(node())]));
     assert!(body_of(reply, "/v1/catalog/nodes?dc=dc9").await.contains(r#""Datacenter":"dc9""#));
 }
 
 #[tokio::test]
-async fn coordinates_have_plain_numbers() {
+async fn whole_numbers_in_coordinates_have_no_decimal_point() {
     let mut coordinate = Coordinate { error: 1.5, height: 0.25, ..Coordinate::default() };
     coordinate.vector[1] = -0.5;
     let coordinates = vec![coordinate::NodeCoordinate { node: "n".into(), coordinate }];

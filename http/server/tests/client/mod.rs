@@ -1,4 +1,4 @@
-//! Test HTTP client that sends exact bytes, and the server that it connects to.
+//! A minimal HTTP client that sends exact bytes, and a helper that starts the server under test.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Front end on a free port.
+/// The HTTP server under test, listening on a free port.
 pub(crate) struct Server {
     address: SocketAddr,
     server: lictor_http::Server,
@@ -107,7 +107,7 @@ impl Client {
         self.request("GET", target, b"").await
     }
 
-    /// Reads the status and head of the next response; `None` if the connection was closed.
+    /// Reads the status code and headers of the next response. Returns `None` if the connection was closed.
     pub(crate) async fn read_head(&mut self) -> Option<(u16, String)> {
         loop {
             if let Some(end) = self.unread.windows(4).position(|w| w == b"\r\n\r\n") {
@@ -119,7 +119,7 @@ impl Client {
         }
     }
 
-    /// Reads the next response; `None` if the connection was closed.
+    /// Reads the next response. Returns `None` if the connection was closed.
     pub(crate) async fn read(&mut self) -> Option<Answer> {
         let (status, head) = self.read_head().await?;
         let mut answer = Answer { status, head, body: Vec::new() };
@@ -135,7 +135,7 @@ impl Client {
         Some(answer)
     }
 
-    /// Reads a chunked body; `None` if the connection was closed before its end.
+    /// Reads a chunked body. Returns `None` if the connection was closed before the end of the body.
     async fn read_chunks(&mut self) -> Option<Vec<u8>> {
         let mut body = Vec::new();
         loop {
@@ -146,7 +146,7 @@ impl Client {
         }
     }
 
-    /// Reads the next chunk, which is empty at the body's end; `None` if the connection was closed.
+    /// Reads the next chunk, which is empty at the end of the body. Returns `None` if the connection was closed.
     pub(crate) async fn read_chunk(&mut self) -> Option<Vec<u8>> {
         let line = loop {
             match self.unread.windows(2).position(|w| w == b"\r\n") {
@@ -161,13 +161,13 @@ impl Client {
         Some(self.unread.drain(..length + 2).take(length).collect())
     }
 
-    /// Discards the data that has arrived and returns its length; `None` if the connection was closed.
+    /// Waits for data, discards it and returns its length. Returns `None` if the connection was closed.
     pub(crate) async fn read_some(&mut self) -> Option<usize> {
         self.fill().await?;
         Some(std::mem::take(&mut self.unread).len())
     }
 
-    /// Returns whether nothing arrives within `span`.
+    /// Returns `true` if no data arrives within `span`.
     pub(crate) async fn is_silent(&mut self, span: Duration) -> bool {
         timeout(span, self.fill()).await.is_err()
     }
@@ -183,11 +183,11 @@ impl Client {
     }
 }
 
-/// Waits until a condition holds.
+/// Polls `condition` until it holds. Panics after `TIMEOUT`.
 pub(crate) async fn until(mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < TIMEOUT, "it did not come to hold");
+        assert!(start.elapsed() < TIMEOUT, "timed out waiting for the condition");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }

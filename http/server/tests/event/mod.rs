@@ -1,4 +1,4 @@
-//! User events over HTTP.
+//! Tests the user event endpoints.
 
 use std::future::ready;
 use std::time::Duration;
@@ -25,7 +25,7 @@ fn event(payload: &'static [u8]) -> Event {
 const SHOWN: &str = r#"{"ID":"00000000-0000-0000-0000-000000000007","Name":"deploy","Payload":null,"NodeFilter":"","ServiceFilter":"","TagFilter":"","Version":1,"LTime":3}"#;
 
 #[tokio::test]
-async fn an_event_is_fired_with_its_bytes_and_filters() {
+async fn fire_passes_the_payload_and_filters() {
     let (calls, call) = recorder();
     let server = Server::start(call);
     let target = "/v1/event/fire/ev%20x/y?node=%5Eweb&service=s&tag=t&dc=dc2";
@@ -49,7 +49,7 @@ async fn an_event_is_fired_with_its_bytes_and_filters() {
 }
 
 #[tokio::test]
-async fn an_event_is_shown_with_its_payload_in_base64() {
+async fn event_payload_is_returned_as_base64() {
     let server = Server::start(|_| ready(Ok(Response::Fired(event(b"")))));
     let answer = server.client().request("PUT", "/v1/event/fire/deploy", b"").await;
     assert_eq!((answer.text(), answer.header("x-consul-index")), (SHOWN, None));
@@ -59,7 +59,7 @@ async fn an_event_is_shown_with_its_payload_in_base64() {
 }
 
 #[tokio::test]
-async fn a_list_has_an_index_and_nothing_else_of_a_read() {
+async fn event_list_has_only_the_index_header() {
     let listed = EventList { index: u64::MAX, events: vec![event(b"")] };
     let server = Server::start(move |_| ready(Ok(Response::Events(listed.clone()))));
     let answer = server.client().get("/v1/event/list").await;
@@ -69,7 +69,7 @@ async fn a_list_has_an_index_and_nothing_else_of_a_read() {
 }
 
 #[tokio::test]
-async fn list_blocks_with_its_filters() {
+async fn list_passes_its_filters_and_blocking_parameters() {
     let (calls, call) = recorder();
     let server = Server::start(call);
     server.client().get("/v1/event/list?name=a&node=n&service=s&tag=t&index=9&wait=20s&stale&consistent&dc=x").await;

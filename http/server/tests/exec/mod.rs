@@ -1,4 +1,4 @@
-//! Remote execution over HTTP.
+//! Tests the remote execution endpoint.
 
 use std::future::ready;
 
@@ -38,7 +38,7 @@ async fn invalid_requests_are_refused_without_a_call() {
 }
 
 #[tokio::test]
-async fn job_is_streamed_by_lines_and_listed_when_finished() {
+async fn job_events_are_streamed_and_the_finished_job_is_listed() {
     let server = server();
     let answer = server.client().request("PUT", "/v1/exec", br#"{"Command":"uptime","Node":"^a"}"#).await;
     assert_eq!((answer.status, answer.header("content-type")), (200, Some("application/x-ndjson")));

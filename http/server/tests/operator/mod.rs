@@ -1,4 +1,4 @@
-//! Operator endpoints over HTTP.
+//! Tests the operator endpoints.
 
 use std::collections::BTreeMap;
 use std::future::ready;

@@ -1,4 +1,4 @@
-//! Prepared queries over HTTP.
+//! Tests the prepared query endpoints.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -52,7 +52,7 @@ fn read<T>(value: T) -> Read<T> {
 }
 
 #[tokio::test]
-async fn requests_have_their_paths_and_parameters() {
+async fn each_path_maps_to_its_request_and_parameters() {
     let (calls, call) = recorder();
     let server = Server::start(call);
     let mut client = server.client();
@@ -80,7 +80,7 @@ async fn requests_have_their_paths_and_parameters() {
         ("GET", "/v1/query/a/b/explain", Request::Explain { name: name(), agent: String::new(), read: options(0) }),
     ];
     for (method, target, _) in &cases {
-        // The recorder's reply has the wrong type for the reads, but the server still renders it.
+        // The mock backend's reply has the wrong type for the read requests, but the server still renders the reply.
         client.request(method, target, BODY.as_bytes()).await;
     }
     let expected = cases.map(|(_, _, request)| Call::new(request));
@@ -116,7 +116,7 @@ async fn invalid_query_makes_no_call() {
 }
 
 #[tokio::test]
-async fn queries_are_shown_as_consul_shows_them() {
+async fn query_responses_match_consul() {
     let server = Server::start(|_| ready(Ok(Response::QueryCreated(Uuid::from_u128(7)))));
     let answer = server.client().request("POST", "/v1/query", b"{}").await;
     assert_eq!(answer.text(), format!(r#"{{"ID":"{ID}"}}"#));

@@ -1,4 +1,4 @@
-//! Sessions over HTTP.
+//! Tests the session endpoints.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ fn session() -> Session {
 const SHOWN: &str = r#"[{"ID":"adf4238a-882b-9ddc-4a9d-5b6758e4159e","Name":"s","Node":"n","Checks":["serfHealth"],"NodeChecks":["serfHealth"],"ServiceChecks":null,"LockDelay":15000000000,"Behavior":"delete","TTL":"1m30s","CreateIndex":8,"ModifyIndex":8}]"#;
 
 #[tokio::test]
-async fn a_session_is_created_from_a_body_or_without_one() {
+async fn session_is_created_with_or_without_a_body() {
     let (calls, call) = recorder();
     let server = Server::start(call);
     let mut client = server.client();
@@ -62,7 +62,7 @@ async fn a_session_is_created_from_a_body_or_without_one() {
 }
 
 #[tokio::test]
-async fn writes_are_put_and_reads_have_their_parameters() {
+async fn writes_require_put_and_reads_pass_their_parameters() {
     let (calls, call) = recorder();
     let server = Server::start(call);
     let mut client = server.client();

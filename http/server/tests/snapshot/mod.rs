@@ -1,4 +1,4 @@
-//! Snapshots of a mock state over real sockets.
+//! Tests saving and restoring snapshots over real sockets, with a mock cluster.
 
 use std::future::{Ready, ready};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,10 +16,11 @@ use uuid::Uuid;
 
 use crate::client::{self, Server};
 
-/// Restore steps received by a cluster.
+/// The restore steps that the mock cluster has received.
 type Steps = Arc<Mutex<Vec<(Uuid, Step)>>>;
 
-/// Creates a mock cluster whose state is `image`. It records restore steps and fails step number `refuse`, counted from 1 (0 for none).
+/// Creates a mock cluster whose state is `image`. The mock records each restore step. `refuse` is the 1-based number of
+/// the step that fails, or 0 if all steps succeed.
 fn cluster(image: Image, refuse: usize) -> (Steps, impl Fn(Call) -> Ready<Reply> + Send + Sync) {
     let steps = Steps::default();
     let noted = steps.clone();
@@ -42,7 +43,7 @@ fn cluster(image: Image, refuse: usize) -> (Steps, impl Fn(Call) -> Ready<Reply>
     (steps, call)
 }
 
-/// Creates an image that begins with the first chunk of a real server's snapshot, followed by `more`.
+/// Creates a snapshot image. The first chunk comes from a real server's snapshot, and the chunks in `more` follow it.
 fn image(more: Vec<Bytes>) -> Image {
     let position = Position { index: Index(0), term: Term(0) };
     let meta = SnapshotMeta { position, configuration: Configuration::default(), configuration_index: Index(0) };
@@ -139,7 +140,7 @@ async fn failed_restore_is_aborted() {
 }
 
 #[tokio::test]
-async fn an_archive_may_not_be_too_large() {
+async fn oversized_archive_is_rejected() {
     let (steps, call) = cluster(image(vec![noise()]), 0);
     let server = Server::start_with(&Options { snapshot_bytes: 1 << 20, ..Options::default() }, call);
     let mut client = server.client();
@@ -157,13 +158,13 @@ async fn an_archive_may_not_be_too_large() {
 /// Counters for an image's chunks.
 #[derive(Default)]
 struct Counts {
-    /// Number of chunks produced.
+    /// The number of chunks produced.
     made: AtomicUsize,
-    /// Number of chunk iterators dropped.
+    /// The number of chunk iterators that have been dropped.
     ended: AtomicUsize,
 }
 
-/// Guard that increments `ended` when its iterator is dropped.
+/// A guard that increments `ended` when its iterator is dropped.
 struct Taken(Arc<Counts>);
 
 impl Drop for Taken {
@@ -187,17 +188,18 @@ fn counted() -> (Arc<Counts>, Image) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn slow_client_gets_its_snapshot_and_stalled_one_does_not() {
+async fn stalled_client_is_disconnected_with_bounded_buffering() {
     let (counts, image) = counted();
     let (_, call) = cluster(image, 0);
     let server = Server::start_with(&Options { body_stall: Duration::from_millis(300), ..Options::default() }, call);
     let mut slow = server.client();
     slow.write(b"GET /v1/snapshot HTTP/1.1\r\nHost: x\r\n\r\n").await;
     assert_eq!(slow.read_head().await.unwrap().0, 200);
-    // The chunks are iterated twice: to compute the length, and to send them. Socket buffers determine how many can be in flight.
+    // The chunks are iterated twice: once to compute the length and once to send them. The socket buffers determine how
+    // many chunks can be in flight.
     client::until(|| counts.ended.load(Ordering::SeqCst) == 2).await;
-    let under_way = counts.made.load(Ordering::SeqCst) - 64;
-    assert!(under_way < 48, "{under_way} pieces were made ahead of who takes them");
+    let in_flight = counts.made.load(Ordering::SeqCst) - 64;
+    assert!(in_flight < 48, "{in_flight} chunks were produced ahead of the client");
     let mut rest = 0;
     while let Some(length) = slow.read_some().await {
         rest += length;

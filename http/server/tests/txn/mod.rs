@@ -1,4 +1,4 @@
-//! Transactions over HTTP.
+//! Tests the transaction endpoint.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ fn result(value: &'static [u8]) -> OpResult {
     OpResult::Kv { entry: Arc::new(entry), with_value: !value.is_empty() }
 }
 
-/// Returns the status, content type, known-leader header and body of the response for an outcome.
+/// Returns the status code, content type, `X-Consul-KnownLeader` header and body of the response for `outcome`.
 async fn respond(outcome: Outcome) -> (u16, String, Option<String>, String) {
     let server = Server::start(move |_| ready(Ok(Response::Txn(outcome.clone()))));
     let answer = server.client().request("PUT", "/v1/txn", b"[]").await;
@@ -38,7 +38,7 @@ async fn respond(outcome: Outcome) -> (u16, String, Option<String>, String) {
 }
 
 #[tokio::test]
-async fn a_transaction_is_read_from_its_body() {
+async fn transaction_is_parsed_from_the_body() {
     let (calls, call) = recorder();
     let server = Server::start(call);
     let body = br#"[{"KV": {"Verb": "set", "Key": "a", "Value": "dg==", "Flags": 7}}, {"KV": {"Verb": "get", "Key": "b"}}, {}]"#;
@@ -86,7 +86,7 @@ async fn invalid_transaction_makes_no_call() {
 }
 
 #[tokio::test]
-async fn a_transaction_may_be_larger_than_a_value_but_not_without_end() {
+async fn transaction_has_a_higher_size_limit_than_a_value() {
     let (calls, call) = recorder();
     let server = Server::start(call);
     let body = format!(r#"[{{"KV": {{"Verb": "set", "Key": "a", "Value": "{}"}}}}]"#, "A".repeat(4 * (400 << 10)));
@@ -97,7 +97,7 @@ async fn a_transaction_may_be_larger_than_a_value_but_not_without_end() {
 }
 
 #[tokio::test]
-async fn outcomes_are_shown_as_consul_shows_them() {
+async fn transaction_responses_match_consul() {
     let (meta, json) =
         (ReadMeta { index: Index(9), known_leader: true, last_contact: Duration::from_millis(3) }, "application/json");
     let fault = || OpError { op: 1, what: "key \"x\" doesn't exist".into() };
@@ -117,7 +117,7 @@ async fn outcomes_are_shown_as_consul_shows_them() {
 }
 
 #[tokio::test]
-async fn records_of_the_catalog_are_shown_with_definitions_of_checks() {
+async fn catalog_results_include_check_definitions() {
     let text = str::to_owned;
     let node = Node { name: text("n"), address: text("10.0.0.1"), modify_index: Index(5), ..Node::default() };
     let service = Service { node: text("n"), id: text("w"), name: text("web"), port: 80, ..Service::default() };
@@ -144,7 +144,7 @@ async fn records_of_the_catalog_are_shown_with_definitions_of_checks() {
 }
 
 #[tokio::test]
-async fn too_large_transactions_have_status_413() {
+async fn too_many_operations_return_413() {
     let server = Server::start(|_| ready(Err(Error::TxnTooLong { count: 65, limit: 64 })));
     let answer = server.client().request("PUT", "/v1/txn", b"[]").await;
     assert_eq!((answer.status, answer.text()), (413, "Transaction contains too many operations (65 > 64)"));

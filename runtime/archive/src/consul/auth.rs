@@ -1,4 +1,4 @@
-//! Converts auth methods and binding rules from and to Consul's records.
+//! Converts auth methods and binding rules to and from Consul's records.
 
 use std::io;
 
@@ -20,20 +20,21 @@ pub(super) struct Auth {
 }
 
 impl Auth {
-    /// Adds the methods that Lictor can use, and their rules, to `contents`. The others are counted as left out.
+    /// Adds the supported auth methods and their binding rules to `contents`. Counts the unsupported ones in
+    /// `left_out`.
     pub(super) fn convert(self, contents: &mut Contents, left_out: &mut LeftOut) -> Result<(), Error> {
         for method in self.methods.into_iter().map(method) {
             match method.check() {
                 Ok(()) => contents.auth_methods.push(method),
                 Err(_) if method.kind == "jwt" => left_out.count("ACL auth methods with unsupported keys or settings"),
-                Err(_) => left_out.count("ACL auth methods of other types than jwt"),
+                Err(_) => left_out.count("ACL auth methods of types other than jwt"),
             }
         }
         for record in self.rules {
-            // Consul compares the names of methods without case.
+            // Consul compares method names case-insensitively.
             let mut methods = contents.auth_methods.iter();
             let Some(method) = methods.find(|method| method.name.eq_ignore_ascii_case(&record.auth_method)) else {
-                left_out.count("ACL binding rules of those auth methods");
+                left_out.count("ACL binding rules of unsupported auth methods");
                 continue;
             };
             let mut rule = BindingRule::default();
@@ -62,7 +63,7 @@ fn method(mut record: records::AuthMethod) -> AuthMethod {
     method
 }
 
-/// Passes the type and the value of each method's and rule's record to `write`.
+/// Calls `write` with the record type and value of each auth method and binding rule.
 pub(super) fn write_records(
     contents: &Contents,
     mut write: impl FnMut(u8, Value<'_>) -> io::Result<()>,
@@ -101,7 +102,7 @@ pub(super) fn write_records(
     Ok(())
 }
 
-/// Converts a valid `Config`, all of whose numbers are integers.
+/// Converts an auth method's `Config` to a MessagePack value. All numbers in a valid `Config` are integers.
 fn value(json: &Json) -> Value<'_> {
     match json {
         Json::Null => Value::Nil,

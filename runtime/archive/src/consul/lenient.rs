@@ -1,7 +1,8 @@
 //! Lenient deserialization of values written by Go: a string may contain arbitrary bytes, and any value may be null.
 //!
-//! Consul truncates check output at a byte offset, which can split a character, and stores output in other encodings unchanged.
-//! Its API shows U+FFFD for each byte that is not valid UTF-8.
+//! Check output can be invalid UTF-8 for two reasons. Consul truncates the output at a byte offset, which can split a
+//! character. Consul also stores output in other encodings without converting it. Consul's API shows U+FFFD for each
+//! invalid byte.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -46,7 +47,7 @@ impl<'de> Lenient<'de> for String {
             }
 
             fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<String, E> {
-                Ok(shown(bytes))
+                Ok(lossy_string(bytes))
             }
         }
 
@@ -55,7 +56,7 @@ impl<'de> Lenient<'de> for String {
 }
 
 /// Converts bytes to a string as Go's JSON encoder does: each invalid byte becomes U+FFFD.
-fn shown(bytes: &[u8]) -> String {
+fn lossy_string(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         text.push_str(chunk.valid());
@@ -83,8 +84,9 @@ impl<'de, T: Lenient<'de>> Lenient<'de> for BTreeMap<String, T> {
     }
 }
 
-/// Implements `Lenient` through `Deserialize`, for types that contain no strings or whose fields are already lenient.
-macro_rules! as_they_are {
+/// Implements `Lenient` by delegating to `Deserialize`. Use this for types that contain no strings, or whose fields are
+/// already lenient.
+macro_rules! lenient_via_deserialize {
     ($($type:ty),+ $(,)?) => {$(
         impl<'de> $crate::consul::lenient::Lenient<'de> for $type {
             fn read<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -94,16 +96,16 @@ macro_rules! as_they_are {
     )+};
 }
 
-pub(super) use as_they_are;
+pub(super) use lenient_via_deserialize;
 
-as_they_are!(bool, i64, u64, f64, Bytes, IgnoredAny, serde_json::Map<String, serde_json::Value>);
+lenient_via_deserialize!(bool, i64, u64, f64, Bytes, IgnoredAny, serde_json::Map<String, serde_json::Value>);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn each_byte_that_is_not_utf8_is_shown() {
+    fn each_invalid_utf8_byte_is_replaced() {
         for (bytes, text) in [
             (&b"all is well"[..], "all is well"),
             (b"M\xfcller", "M\u{fffd}ller"),
@@ -111,7 +113,7 @@ mod tests {
             (b"5 \xe2\x82", "5 \u{fffd}\u{fffd}"),
             (b"\xc3", "\u{fffd}"),
         ] {
-            assert_eq!(shown(bytes), text);
+            assert_eq!(lossy_string(bytes), text);
         }
     }
 }

@@ -1,9 +1,11 @@
 //! Reads and writes archives in Consul's format (`consul snapshot save`, Consul 0.7 and later).
 //!
-//! A Consul archive contains the same files as a Lictor archive, but its `state.bin` has a different format: a header, followed
-//! by records that each consist of a type byte and a MessagePack value. [`convert`] turns a Consul archive into a Lictor archive,
-//! so that a cluster can be migrated with one command. [`write()`] exports in the other direction. Lictor does not support every
-//! feature of Consul, and [`LeftOut`] counts the data that is not imported.
+//! A Consul archive contains the same files as a Lictor archive, but its `state.bin` has a different format. That file
+//! consists of a header and a sequence of records. Each record is a type byte followed by a MessagePack value.
+//!
+//! [`convert`] turns a Consul archive into a Lictor archive, so that a cluster can be migrated with one command.
+//! [`write()`] exports a Consul archive. Lictor does not support every feature of Consul, and [`LeftOut`] counts the
+//! data that is not imported.
 //!
 //! | file | subject |
 //! |---|---|
@@ -39,10 +41,10 @@ pub use write::{write, write_for};
 /// The first bytes of the state in a Consul archive: a MessagePack map with the single key `LastIndex`.
 const BEGINNING: &[u8] = b"\x81\xa9LastIndex";
 
-/// Chunk size of a converted state in bytes.
+/// The chunk size of a converted state in bytes.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// The number of items in a Consul archive that Lictor does not import, by kind.
+/// The number of items of each kind that Lictor does not import from a Consul archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeftOut(BTreeMap<String, u64>);
 
@@ -77,8 +79,8 @@ pub fn is_one(archive: impl Read) -> bool {
     head == BEGINNING
 }
 
-/// Converts a Consul archive to a Lictor archive, and returns it as an unnamed temporary file in `directory`. The whole state is
-/// held in memory during the conversion.
+/// Converts a Consul archive to a Lictor archive. Returns the new archive as an unnamed temporary file in `directory`.
+/// The whole state is held in memory during the conversion.
 ///
 /// # Errors
 /// Fails if the archive is corrupt or too large, if its records do not form a valid cluster state, or on an I/O error.

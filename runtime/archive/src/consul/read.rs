@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::auth::Auth;
 use super::records::{self, AUTOPILOT, CHUNKS, COORDINATES, INDEX, KV, POLICY, QUERY, REGISTER, ROLE};
-use super::records::{AUTH_METHOD, BINDING_RULE, SESSION, TOKEN, TOKEN_V1, TOMBSTONE, is_elsewhere};
+use super::records::{AUTH_METHOD, BINDING_RULE, SESSION, TOKEN, TOKEN_V1, TOMBSTONE, is_non_default};
 use super::tokens::Tokens;
 use super::{Error, LeftOut};
 
@@ -44,7 +44,7 @@ fn value<T: DeserializeOwned>(state: &mut impl Read) -> Result<T, Error> {
         .map_err(|error| Error::State(format!("a record in the Consul snapshot is malformed: {error}")))
 }
 
-/// The label under which records of non-default namespaces and partitions are counted.
+/// The label for counting records that belong to a non-default namespace or partition.
 const ELSEWHERE: &str = "records in non-default namespaces or partitions";
 
 /// The state accumulated from the records read so far.
@@ -103,7 +103,7 @@ impl Reader {
                     self.contents.reset_index = Index(index.value);
                 }
             }
-            // A restore resets the tombstones, as it does the other table indexes.
+            // A restore discards tombstones, just as it resets the table indexes.
             TOMBSTONE => drop(value::<IgnoredAny>(state)?),
             CHUNKS if value::<records::Chunks>(state)?.chunk_map.is_empty() => {}
             CHUNKS => self.left_out.count("incomplete chunked writes"),
@@ -117,15 +117,16 @@ impl Reader {
 
     /// Returns whether a record belongs to a non-default namespace or partition. If so, counts the record as left out.
     fn leaves_out(&mut self, namespace: &str, partition: &str) -> bool {
-        let is_elsewhere = is_elsewhere(namespace, partition);
-        if is_elsewhere {
+        let is_non_default = is_non_default(namespace, partition);
+        if is_non_default {
             self.left_out.count(ELSEWHERE);
         }
-        is_elsewhere
+        is_non_default
     }
 
     fn registration(&mut self, mut registration: records::Registration) {
-        // Consul stores each node as a whole write request, which has a `Token` field. Lictor never writes that field.
+        // Consul stores each node as a whole write request, which has a `Token` field. Lictor never writes that field,
+        // so its absence identifies an archive from Lictor.
         self.tokens.is_by_lictor = registration.token.is_none();
         if !registration.peer_name.is_empty() {
             // Nodes and services imported from a cluster peer may have the same names as local ones.
@@ -305,13 +306,14 @@ impl Reader {
             return Ok(());
         }
         if !peer.is_empty() || !sameness_group.is_empty() {
-            // Without its peer or sameness group, the query would wrongly return services of the local cluster.
+            // Skip the query. Without its cluster peer or sameness group, it would wrongly return services of the local
+            // cluster.
             self.left_out.count("prepared queries that target cluster peers");
             return Ok(());
         }
         let mut datacenters = failover.datacenters;
         for target in failover.targets {
-            if target.peer.is_empty() && !is_elsewhere(&target.namespace, &target.partition) {
+            if target.peer.is_empty() && !is_non_default(&target.namespace, &target.partition) {
                 datacenters.get_or_insert_default().push(target.datacenter);
             } else {
                 self.left_out.count("failover targets in cluster peers or other namespaces or partitions");
@@ -361,7 +363,7 @@ impl Reader {
     }
 
     fn finish(mut self) -> Result<(Contents, LeftOut), Error> {
-        // Consul's `LastIndex` does not cover changes of the autopilot settings.
+        // Consul's `LastIndex` does not cover changes to the autopilot settings.
         let index = self.contents.index.max(self.contents.autopilot.modify_index);
         self.contents.index = index;
         self.contents.nodes.extend(self.nodes.into_values().map(|node| match node.create_index {

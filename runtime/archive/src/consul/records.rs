@@ -6,10 +6,10 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::lenient::{as_they_are, nullable};
+use super::lenient::{lenient_via_deserialize, nullable};
 use super::time::Time;
 
-/// Record type bytes.
+/// The type bytes of the records.
 pub(super) const REGISTER: u8 = 0;
 pub(super) const KV: u8 = 2;
 pub(super) const SESSION: u8 = 3;
@@ -26,7 +26,7 @@ pub(super) const BINDING_RULE: u8 = 25;
 pub(super) const AUTH_METHOD: u8 = 27;
 pub(super) const CHUNKS: u8 = 29;
 
-/// The key of the [`TableIndex`] that holds the index of the ACL bootstrap.
+/// The key of a [`TableIndex`] record. That record holds the index at which ACLs were bootstrapped.
 pub(super) const BOOTSTRAP: &str = "acl-token-bootstrap";
 
 /// Returns a readable name for a record type that Lictor does not support.
@@ -56,7 +56,7 @@ macro_rules! records {
             $(#[serde(deserialize_with = "nullable" $(, rename = $key)?)] pub(super) $field: $type,)+
         }
 
-        as_they_are!($name);
+        lenient_via_deserialize!($name);
     )+};
 }
 
@@ -283,7 +283,7 @@ records! {
     Chunks { chunk_map: BTreeMap<String, IgnoredAny>, }
 }
 
-/// Variables of a templated policy. Consul releases write the key as either `name` or `Name`.
+/// The variables of a templated policy. Consul releases write the key as either `name` or `Name`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Variables {
@@ -291,9 +291,10 @@ pub(super) struct Variables {
     pub(super) name: String,
 }
 
-as_they_are!(Variables);
+lenient_via_deserialize!(Variables);
 
-/// Returns whether the namespace or the partition is a non-default one. Those exist only in Consul Enterprise.
-pub(super) fn is_elsewhere(namespace: &str, partition: &str) -> bool {
+/// Returns whether the namespace or the partition differs from the default. Only Consul Enterprise has other namespaces
+/// and partitions.
+pub(super) fn is_non_default(namespace: &str, partition: &str) -> bool {
     [namespace, partition].into_iter().any(|name| !name.is_empty() && name != "default")
 }

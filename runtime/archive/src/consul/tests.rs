@@ -135,7 +135,7 @@ fn read_back(archive: &[u8]) -> Result<(Contents, LeftOut), Error> {
 }
 
 #[test]
-fn what_is_written_is_read_again() {
+fn exported_archive_round_trips() {
     let written = archive(&contents());
     assert!(is_one(&*written));
     let (read, left_out) = read_back(&written).unwrap();
@@ -143,9 +143,9 @@ fn what_is_written_is_read_again() {
     assert!(left_out.is_empty(), "{left_out}");
 }
 
-/// After the case of a node's name has changed, its services and checks still have the old spelling.
+/// After the case of a node's name changes, its services and checks still use the old spelling.
 #[test]
-fn nothing_is_lost_with_the_case_of_a_name() {
+fn export_matches_node_names_ignoring_case() {
     let mut contents = contents();
     contents.services.iter_mut().for_each(|service| service.node = service.node.to_uppercase());
     contents.checks.iter_mut().for_each(|check| check.node = check.node.to_uppercase());
@@ -154,7 +154,7 @@ fn nothing_is_lost_with_the_case_of_a_name() {
 }
 
 #[test]
-fn converted_archive_is_one_of_lictor() {
+fn converted_archive_has_lictor_format() {
     let (file, _) = convert(&*archive(&contents()), LIMIT, &std::env::temp_dir()).unwrap();
     assert!(!is_one(&file));
     let mut file = file;
@@ -173,7 +173,7 @@ fn indexed(kind: u8, mut value: serde_json::Value) -> (u8, serde_json::Value) {
 }
 
 #[test]
-fn tokens_of_later_releases_keep_their_rights_there_and_back() {
+fn modern_tokens_keep_their_permissions_in_a_round_trip() {
     use serde_json::json;
 
     let id = Uuid::from_u128;
@@ -227,7 +227,7 @@ fn tokens_of_later_releases_keep_their_rights_there_and_back() {
 }
 
 #[test]
-fn jwt_methods_come_with_their_rules_and_tokens_and_others_are_counted() {
+fn jwt_methods_are_imported_and_other_methods_are_counted() {
     use serde_json::json;
 
     let id = |number: u128| Uuid::from_u128(number).to_string();
@@ -249,7 +249,7 @@ fn jwt_methods_come_with_their_rules_and_tokens_and_others_are_counted() {
         indexed(27, json!({ "Name": "pods", "Type": "kubernetes", "Config": null })),
     ]))
     .unwrap();
-    let expected = "ACL auth methods of other types than jwt (1), ACL binding rules of those auth methods (1)";
+    let expected = "ACL auth methods of types other than jwt (1), ACL binding rules of unsupported auth methods (1)";
     assert_eq!(left_out.to_string(), expected);
     let ([method], [rule], [token]) = (&read.auth_methods[..], &read.binding_rules[..], &read.tokens[..]) else {
         panic!("{read:?}");
@@ -273,7 +273,7 @@ fn autopilot_settings_may_be_newer_than_the_last_index() {
 }
 
 #[test]
-fn texts_come_in_as_the_api_of_consul_shows_them() {
+fn invalid_utf8_is_imported_as_consuls_api_shows_it() {
     // `archive_of` can only write valid UTF-8, so encode a placeholder and overwrite it with the invalid bytes.
     let check = serde_json::json!({ "Node": "n", "CheckID": "c", "Status": "critical", "Output": "M??ller", "CreateIndex": 5, "ModifyIndex": 6 });
     let mut record =
@@ -286,7 +286,7 @@ fn texts_come_in_as_the_api_of_consul_shows_them() {
 }
 
 #[test]
-fn what_belongs_to_others_is_counted_and_changes_nothing_here() {
+fn peer_and_namespace_records_are_counted_and_skipped() {
     use serde_json::json;
 
     let node = |more: serde_json::Value| {
@@ -354,7 +354,7 @@ proptest! {
 }
 
 #[test]
-fn legacy_rules_keep_the_meaning_that_the_writer_of_the_archive_gives_them() {
+fn legacy_rules_keep_the_syntax_of_the_archives_writer() {
     use lictor_core::acl::Syntax;
 
     let rules = r#"key_prefix "a" { policy = "deny" }"#;

@@ -12,15 +12,16 @@ use super::lenient::Lenient;
 /// The last second that RFC 3339 can express.
 const LAST_TIME: Duration = Duration::from_secs(253_402_300_799);
 
-/// Seconds from Go's epoch, the start of year 1, to the Unix epoch.
+/// The number of seconds from Go's epoch (the start of year 1) to the Unix epoch.
 const BEFORE_1970: u64 = 62_135_596_800;
 
-/// A time since the Unix epoch, and its zone's offset east of UTC in minutes. The time is `None` for Go's zero time, which means "not set".
+/// A timestamp with a time zone. The first field is the time since the Unix epoch, or `None` for Go's zero time, which
+/// means "not set". The second field is the zone's offset in minutes east of UTC.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Time(pub(super) Option<Duration>, pub(super) i16);
 
 impl Time {
-    /// Returns `time` with the zone offset of the RFC 3339 timestamp `text`, or in UTC if `text` has no offset.
+    /// Combines `time` with the zone offset of `text`, an RFC 3339 timestamp. Uses UTC if `text` has no offset.
     pub(super) fn in_zone_of(time: Duration, text: &str) -> Self {
         let zone = text.len().checked_sub("+00:00".len()).and_then(|at| text.get(at..)).unwrap_or_default();
         let minutes = zone.split_once(':').filter(|_| zone.starts_with(['+', '-'])).and_then(|(hours, minutes)| {
@@ -42,7 +43,8 @@ impl Time {
         (minutes > 0).then(|| format!("{text}{sign}{:02}:{:02}", minutes / 60, minutes % 60))
     }
 
-    /// Encodes the time in Go's binary format: version, seconds, nanoseconds and zone offset, which is -1 for UTC.
+    /// Encodes the time in Go's binary format: the version, seconds, nanoseconds and zone offset. The offset is -1 for
+    /// UTC.
     pub(super) fn encode(self) -> Vec<u8> {
         let (seconds, nanos) =
             self.0.map_or((0, 0), |time| (time.as_secs().saturating_add(BEFORE_1970), time.subsec_nanos()));
@@ -114,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn all_forms_give_the_same_time() {
+    fn all_encodings_give_the_same_time() {
         let read = |bytes: &[u8]| Time::read(&mut rmp_serde::Deserializer::new(bytes)).unwrap();
         let time = Time(Some(Duration::new(258, 1)), 0);
         for time in [time, Time(None, 0), Time(time.0, -570)] {

@@ -1,4 +1,5 @@
-//! Converts tokens, policies and roles from and to Consul's records. Both directions aim to preserve a token's permissions.
+//! Converts tokens, policies and roles to and from Consul's records. Both directions aim to preserve a token's
+//! permissions.
 
 use lictor_core::acl::{Policy as Rules, Syntax};
 use lictor_core::api::acl::{
@@ -23,7 +24,7 @@ pub(super) struct Tokens {
     pub(super) tokens: Vec<records::Token>,
     pub(super) policies: Vec<records::Policy>,
     pub(super) roles: Vec<records::Role>,
-    /// Whether Lictor wrote the archive, in which case the rules of legacy tokens use Lictor's syntax.
+    /// Whether Lictor wrote the archive. If so, the rules of legacy tokens use Lictor's syntax.
     pub(super) is_by_lictor: bool,
 }
 
@@ -59,8 +60,9 @@ impl Tokens {
             grants
                 .policies
                 .extend(token.templated_policies.into_iter().filter_map(|it| of_template(it, contents, left_out)));
-            // Consul uses a token's own type and rules only if the token has no policies, roles or identities.
-            // Only Lictor gives rules to the token of a login. They come from templates and add to its other grants.
+            // Consul uses a token's own type and rules only if the token has no policies, roles or identities. A login
+            // token that Lictor exported is an exception. Its rules come from templates, and apply in addition to its
+            // other grants.
             let has_templates = !token.auth_method.is_empty() && !token.rules.is_empty();
             let has_rules = has_templates || grants == Grants::default();
             let (kind, rules) = if has_rules { (token.kind, token.rules) } else { Default::default() };
@@ -89,8 +91,9 @@ impl Tokens {
     }
 }
 
-/// Converts a legacy token, which has its own rules. The rules are marked as Consul's syntax only if that changes their meaning,
-/// because a store with such a token needs a newer protocol version.
+/// Converts a legacy token, which stores its rules directly. If the rules would mean something different in Lictor's
+/// syntax, the token is marked as using Consul's syntax. Other tokens stay unmarked, because the mark requires a newer
+/// protocol version.
 fn older(token: records::TokenV1, is_by_lictor: bool) -> Token {
     let records::TokenV1 { id, name, kind, rules, create_index, modify_index } = token;
     let syntax = if is_by_lictor || mean_the_same(&rules) { Syntax::TOKEN } else { Syntax::CONSUL_TOKEN };
@@ -128,8 +131,8 @@ fn grants(
     })
 }
 
-/// Expands a templated policy to an ordinary policy in `contents`, and returns a link to that policy. Templates other than those
-/// for a service, a node or DNS are counted as left out.
+/// Expands a templated policy to an ordinary policy in `contents`, and returns a link to that policy. Only the service,
+/// node and DNS templates are supported. Other templates are counted in `left_out`.
 fn of_template(templated: TemplatedPolicy, contents: &mut Contents, left_out: &mut LeftOut) -> Option<Link> {
     let TemplatedPolicy { template_name, template_variables, datacenters } = templated;
     let name = template_variables.unwrap_or_default().name;
@@ -157,7 +160,7 @@ fn of_template(templated: TemplatedPolicy, contents: &mut Contents, left_out: &m
     Some(id.into())
 }
 
-/// Returns the records of tokens, policies and roles. Uses the format of Consul 0.7 if that can represent all of them.
+/// Returns the records of tokens, policies and roles. Uses the Consul 0.7 format if it can represent all of them.
 pub(super) fn records(contents: &Contents) -> Vec<(u8, Value<'_>)> {
     let needs_later = |token: &Token| {
         let is_limited =
@@ -174,11 +177,12 @@ pub(super) fn records(contents: &Contents) -> Vec<(u8, Value<'_>)> {
         all.push((kind, Value::Map(fields)));
     };
     for token in &contents.tokens {
-        // Only a legacy record can be read back with Lictor's rule syntax, so rules that Consul reads differently stay in one.
+        // Use a legacy record if Consul would interpret the token's rules differently. On import, only legacy records
+        // keep Lictor's rule syntax.
         let (kind, fields) = if needs_later(token) || is_later && mean_the_same(&token.rules) {
-            (records::TOKEN, later_fields(token))
+            (records::TOKEN, modern_fields(token))
         } else {
-            (records::TOKEN_V1, older_fields(token))
+            (records::TOKEN_V1, legacy_fields(token))
         };
         add(kind, fields, token.create_index, token.modify_index);
     }
@@ -204,12 +208,12 @@ pub(super) fn records(contents: &Contents) -> Vec<(u8, Value<'_>)> {
 
 type Fields<'a> = Vec<(&'a str, Value<'a>)>;
 
-fn older_fields(token: &Token) -> Fields<'_> {
+fn legacy_fields(token: &Token) -> Fields<'_> {
     let kind = Value::Owned(token.kind.to_string());
     vec![("ID", (&token.id).into()), ("Name", (&token.name).into()), ("Type", kind), ("Rules", (&token.rules).into())]
 }
 
-fn later_fields(token: &Token) -> Fields<'_> {
+fn modern_fields(token: &Token) -> Fields<'_> {
     let mut details = token.details.clone().unwrap_or_default();
     if token.kind == Kind::Management {
         details.grants.policies.push(GLOBAL_MANAGEMENT.into());

@@ -1,5 +1,5 @@
-//! Writes the records of Consul's state in the format of Consul 0.7, which all releases up to 1.10 can restore. An archive with
-//! policies or roles needs a Consul release that supports them.
+//! Writes the records of Consul's state in the format of Consul 0.7. All Consul releases up to 1.10 can restore this
+//! format. An archive with policies or roles needs a Consul release that supports them.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -18,10 +18,10 @@ use serde_json::json;
 use super::records::{AUTOPILOT, KV, QUERY, REGISTER, SESSION};
 use crate::VERSION;
 
-/// Size in bytes of the chunks in which the records are read back from the temporary file.
+/// The chunk size in bytes for reading the records back from the temporary file.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// A MessagePack value, encoded as Consul does it: strings and byte arrays have the same representation.
+/// A MessagePack value in Consul's encoding. That encoding does not distinguish strings from byte arrays.
 pub(super) enum Value<'a> {
     Nil,
     Bool(bool),
@@ -122,7 +122,7 @@ pub fn write(contents: &Contents, term: Term, directory: &Path, out: impl Write)
     write_for(contents, term, "", directory, out)
 }
 
-/// Writes an archive as [`write()`] does, and records `datacenter` in each node, as Consul does.
+/// Writes an archive like [`write()`], and also stores `datacenter` in each node record for compatibility with Consul.
 ///
 /// # Errors
 /// Fails on an I/O error in the temporary file or in `out`.
@@ -155,7 +155,8 @@ pub fn write_for(
     crate::write::write_files(&meta, size, pieces_of(file), StdDuration::from_secs(now.as_secs()), out)
 }
 
-/// Returns the content of a file in chunks. A read error ends the iterator early, which `write_files` detects from the length.
+/// Returns the content of a file in chunks. A read error ends the iterator early. `write_files` detects this case
+/// because the total length is too short.
 fn pieces_of(file: File) -> Pieces {
     let mut file = BufReader::new(file);
     Box::new(std::iter::from_fn(move || {
@@ -190,8 +191,8 @@ fn write_records(contents: &Contents, datacenter: &str, out: &mut impl Write) ->
             record(REGISTER, registration(node, datacenter, Value::Nil, check_value(check)))?;
         }
     }
-    // Coordinates are omitted. Their record is a list, which makes `consul snapshot inspect` fail, and agents report their
-    // coordinates again within minutes.
+    // Coordinates are omitted, because their record is a list, which makes `consul snapshot inspect` fail. Agents
+    // report their coordinates again within minutes.
     for session in &contents.sessions {
         record(
             SESSION,

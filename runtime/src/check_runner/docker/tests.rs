@@ -1,4 +1,4 @@
-//! The client against a fake engine.
+//! Tests the Docker client against a fake Docker daemon.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use super::*;
 use crate::process::testing::{TIMEOUT, tasks};
 
-/// A fake engine that gives these responses, one after the other, and records the requests.
+/// A fake Docker daemon that sends a fixed sequence of responses and records the requests.
 struct Engine {
     seen: Arc<Mutex<Vec<String>>>,
     task: JoinHandle<()>,
@@ -43,13 +43,13 @@ impl Engine {
                     }
                     assert!(stream.read_buf(&mut request).await.unwrap() > 0, "half a request: {text}");
                 }
-                for piece in answer.chunks(5) {
-                    stream.write_all(piece).await.unwrap();
+                for chunk in answer.chunks(5) {
+                    stream.write_all(chunk).await.unwrap();
                     tokio::task::yield_now().await;
                 }
                 stream.shutdown().await.unwrap();
             }
-            // From here on the engine does not respond.
+            // After the last scripted response, the daemon stops responding.
             let _silent = listener.accept().await;
             std::future::pending::<()>().await;
         });
@@ -66,10 +66,11 @@ fn answer(status: &str, body: &str) -> Vec<u8> {
         .into()
 }
 
-/// Returns what the engine sends for a command that wrote these pieces.
-fn output(pieces: &[(u8, &str)]) -> Vec<u8> {
+/// Builds the daemon's response for a command's output. Each of the `frames` is a stream ID and the text written to
+/// that stream.
+fn output(frames: &[(u8, &str)]) -> Vec<u8> {
     let mut bytes = b"HTTP/1.1 200 OK\r\ncontent-type: application/vnd.docker.raw-stream\r\n\r\n".to_vec();
-    for (which, text) in pieces {
+    for (which, text) in frames {
         bytes.extend([*which, 0, 0, 0]);
         bytes.extend(u32::try_from(text.len()).unwrap().to_be_bytes());
         bytes.extend(text.bytes());
@@ -118,7 +119,7 @@ async fn docker_command_reports_its_exit_code() {
 }
 
 #[tokio::test]
-async fn docker_engine_tells_the_version_of_its_paths() {
+async fn docker_api_version_is_taken_from_the_daemon() {
     let directory = tempfile::tempdir().unwrap();
     for (ping, base) in [("200 OK\r\nApi-Version: 1.52", "/v1.52"), ("200 OK", "")] {
         let socket = directory.path().join(format!("docker{}.sock", base.len()));
@@ -141,7 +142,7 @@ async fn docker_engine_tells_the_version_of_its_paths() {
 }
 
 #[tokio::test]
-async fn docker_refusal_is_reported_verbatim() {
+async fn docker_error_is_reported_verbatim() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("docker.sock");
     let program = Command::Program(vec!["/check".to_owned(), "a b".to_owned()]);

@@ -1,4 +1,4 @@
-//! Downloads of small documents with the HTTP client of the checks.
+//! Downloads small documents with the HTTP client that health checks use.
 
 use bytes::Bytes;
 use hyper::StatusCode;
@@ -6,14 +6,14 @@ use hyper::header::{self, HeaderMap, HeaderValue};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use super::{Client, GoUrl, Manner, Method, Step, Tls, credentials, with_cause};
+use super::{Client, GoUrl, Method, Step, Tls, TlsOptions, credentials, with_cause};
 
 /// The maximum number of redirects that a download follows.
 const REDIRECTS: usize = 3;
 
 impl Client {
-    /// Returns the body of the response to a GET request. HTTPS servers must have a certificate from an authority in
-    /// `ca_pem`, or from one of the system's if `ca_pem` is empty. The caller limits the time.
+    /// Sends a GET request and returns the response body. An HTTPS server's certificate must be issued by a CA in
+    /// `ca_pem`, or by a system CA if `ca_pem` is empty. The caller is responsible for the timeout.
     ///
     /// Fails unless the status is 200 and the body has at most `limit` bytes. An error never quotes the body.
     pub(crate) async fn download(&self, url: &str, ca_pem: &str, limit: usize) -> Result<Bytes, String> {
@@ -23,10 +23,10 @@ impl Client {
             let authorities: Result<Vec<_>, _> = authorities.collect();
             client.tls = Tls::trusting_all(authorities.map_err(|error| format!("invalid CA certificate: {error}"))?);
         }
-        let manner = Manner { skip_verify: false, server_name: String::new() };
+        let tls_options = TlsOptions { skip_verify: false, server_name: String::new() };
         let mut step = first_request(url)?;
         for _ in 0..=REDIRECTS {
-            let mut answer = client.send(&step, &manner).await?;
+            let mut answer = client.send(&step, &tls_options).await?;
             let status = answer.response.status();
             match step.redirected(status, answer.response.headers())? {
                 Some(next) if step.url.scheme() == "https" && next.url.scheme() != "https" => {
@@ -35,7 +35,7 @@ impl Client {
                 Some(next) => step = next,
                 None if status != StatusCode::OK => return Err(format!("the server responded with status {status}")),
                 None => {
-                    let body = answer.beginning(limit.saturating_add(1)).await.map_err(|error| with_cause(&error))?;
+                    let body = answer.read_up_to(limit.saturating_add(1)).await.map_err(|error| with_cause(&error))?;
                     let is_within_limit = body.len() <= limit;
                     return is_within_limit
                         .then(|| body.into())

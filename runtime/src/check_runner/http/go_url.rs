@@ -1,5 +1,5 @@
-//! URLs by the rules of Go's client, which Consul has. Browsers correct what they are given: they read `0x7f.1` as an
-//! address, and remove `..` from paths. Go takes a URL as it is written.
+//! Parses URLs as Go's HTTP client does, for compatibility with Consul. Browsers normalize URLs: they interpret
+//! `0x7f.1` as an IP address and remove `..` from paths. Go uses a URL exactly as written.
 
 use std::net::Ipv6Addr;
 
@@ -9,28 +9,28 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_enco
 
 use crate::check_runner::tcp;
 
-/// Characters that a request cannot carry in its query.
+/// The characters that must be percent-encoded in a query string.
 const NOT_IN_QUERY: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>');
 
-/// Characters that a request cannot carry in its path.
+/// The characters that must be percent-encoded in a path.
 const NOT_IN_PATH: &AsciiSet = &NOT_IN_QUERY.add(b'\\').add(b'^').add(b'`').add(b'{').add(b'|').add(b'}');
 
-/// Characters of a host name beside letters and digits.
+/// The special characters that a host name may contain. Letters and digits are also allowed.
 const IN_NAME: &str = "-._~!$&'()*+,;=";
 
-/// URL of a request or a proxy.
+/// The URL of a request or a proxy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct GoUrl {
-    /// Scheme in small letters.
+    /// The scheme, in lowercase.
     scheme: String,
-    /// Value of an `Authorization` header for the user and password, if the URL has any.
+    /// The `Authorization` header value for the URL's user name and password, if any.
     credentials: Option<String>,
-    /// Name or address without brackets, perhaps with a zone. It is empty in `http://:80/`.
+    /// The host name or IP address, without brackets but with any IPv6 zone. Empty for a URL such as `http://:80/`.
     host: String,
     port: Option<u16>,
-    /// Path as it is sent. It begins with a slash.
+    /// The percent-encoded path, which starts with a slash.
     path: String,
-    /// Query as it is sent, without its question mark.
+    /// The percent-encoded query string, without the leading question mark.
     query: Option<String>,
 }
 
@@ -59,7 +59,7 @@ impl GoUrl {
         Ok(Self { scheme, credentials: credentials(user), host, port, path, query })
     }
 
-    /// Returns the URL to which a reference leads from this one, such as that of a redirect.
+    /// Resolves `reference`, such as the target of a redirect, against this URL.
     pub(super) fn join(&self, reference: &str) -> Result<Self, String> {
         let mut next = if is_absolute(reference) {
             Self::parse(reference)?
@@ -101,18 +101,18 @@ impl GoUrl {
         })
     }
 
-    /// Returns the value of the `Host` header: host and port as they are written, without a zone.
+    /// Returns the value for the `Host` header: the host and port as written in the URL, without any IPv6 zone.
     pub(super) fn authority(&self) -> String {
         tcp::join(&self.host, self.port)
     }
 
-    /// Returns path and query.
+    /// Returns the request target, which consists of the path and the query string.
     pub(super) fn target(&self) -> String {
         self.query.as_ref().map_or_else(|| self.path.clone(), |query| format!("{}?{query}", self.path))
     }
 }
 
-/// Returns whether a reference names a scheme, and so depends on no other URL.
+/// Returns whether a URL reference has a scheme, and therefore needs no base URL.
 pub(super) fn is_absolute(reference: &str) -> bool {
     split_scheme(reference).is_some()
 }
@@ -140,7 +140,7 @@ fn escaped_path(path: &str) -> String {
     utf8_percent_encode(path, NOT_IN_PATH).to_string()
 }
 
-/// Removes the segments `.` and `..` from a path, each `..` with the segment before it.
+/// Resolves the `.` and `..` segments in a path.
 fn without_dots(path: &str) -> String {
     let mut kept = Vec::new();
     let mut segments = path.strip_prefix('/').unwrap_or(path).split('/').peekable();
@@ -194,8 +194,8 @@ fn split_port(authority: &str) -> Result<(String, Option<u16>), String> {
     Ok((host, port))
 }
 
-/// Reads what stands in brackets: an IPv6 address, in which `%25` precedes the zone (RFC 6874). Older versions of Go also
-/// take names and IPv4 addresses.
+/// Parses a bracketed host: an IPv6 address, optionally followed by `%25` and a zone (RFC 6874). Also accepts host
+/// names and IPv4 addresses, as older versions of Go do.
 fn host_in_brackets(text: &str) -> Result<String, String> {
     let (address, zone) = match text.split_once("%25") {
         Some((address, zone)) => (address, Some(zone)),
@@ -207,12 +207,14 @@ fn host_in_brackets(text: &str) -> Result<String, String> {
             Ok(format!("{address}%{}", percent_decode_str(zone).decode_utf8_lossy()))
         }
         (Err(_), None) if !text.is_empty() && !text.contains([':', '%']) => host_name(text),
-        _ if text.contains('%') => Err(format!("invalid IPv6 address {text:?}: write a zone as in [fe80::1%25eth0]")),
+        _ if text.contains('%') => Err(format!(
+            "invalid IPv6 address {text:?}: write the % before a zone ID as %25, for example [fe80::1%25eth0]"
+        )),
         _ => Err(format!("invalid IPv6 address {text:?}")),
     }
 }
 
-/// Returns a host name in ASCII.
+/// Decodes and validates a host name, and converts an internationalized name to ASCII.
 fn host_name(text: &str) -> Result<String, String> {
     let name = percent_decode_str(text).decode_utf8().map_err(|_| format!("invalid host name {text:?}"))?;
     let is_wrong = |c: &char| c.is_ascii() && !c.is_ascii_alphanumeric() && !IN_NAME.contains(*c);
@@ -233,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn url_is_split_as_it_is_written() {
+    fn url_is_parsed_without_normalization() {
         for (text, host, port, authority, target) in [
             ("http://web.1:8080/", "web.1", 8080, "web.1:8080", "/"),
             ("HTTPS://Web.example", "Web.example", 443, "Web.example", "/"),
@@ -255,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_url_is_refused_with_reason() {
+    fn invalid_url_is_rejected_with_a_reason() {
         for (text, reason) in [
             ("", "unsupported protocol scheme \"\""),
             ("localhost:80/x", "unsupported protocol scheme \"localhost\""),
@@ -271,8 +273,11 @@ mod tests {
             ("http://a%2Fb/", "invalid character '/' in host name"),
             ("http://[::1/", "missing ']' in host"),
             ("http://[::1::]/", "invalid IPv6 address \"::1::\""),
-            ("http://[fe80::1%eth0]/", "invalid IPv6 address \"fe80::1%eth0\": write a zone as in [fe80::1%25eth0]"),
-            // Browsers read this as 127.0.63.1.
+            (
+                "http://[fe80::1%eth0]/",
+                "invalid IPv6 address \"fe80::1%eth0\": write the % before a zone ID as %25, for example [fe80::1%25eth0]",
+            ),
+            // Browsers would interpret this host as 127.0.63.1.
             ("http://１27.0.077.1/", "invalid host name \"１27.0.077.1\""),
         ] {
             assert_eq!(GoUrl::parse(text), Err(reason.to_owned()), "{text}");

@@ -1,5 +1,5 @@
-//! Proxies that the environment names, by the rules of Go's client: `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`, also in
-//! small letters.
+//! Selects and connects to proxies for HTTP checks. Like Go's HTTP client, this module reads `HTTP_PROXY`,
+//! `HTTPS_PROXY` and `NO_PROXY`, or their lowercase forms.
 
 use std::net::IpAddr;
 
@@ -11,10 +11,10 @@ use crate::check_runner::exchange::Stream;
 use crate::check_runner::tcp;
 use crate::resolve::{Host, Resolver};
 
-/// Longest answer of a proxy to a request for a tunnel.
+/// The maximum size of a proxy's response to a `CONNECT` request.
 const ANSWER_BYTES: usize = 8 << 10;
 
-/// The proxies, and the hosts that are reached without them.
+/// The configured proxies, and the hosts that bypass them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Proxies {
     http: Option<GoUrl>,
@@ -22,18 +22,19 @@ pub(super) struct Proxies {
     direct: Vec<Direct>,
 }
 
-/// Hosts that are reached without a proxy.
+/// A `NO_PROXY` entry, which matches hosts that bypass the proxy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Direct {
     All,
-    /// A network by the length of its prefix.
+    /// A network address and its prefix length.
     Network(IpAddr, u32),
-    /// An address, and a port.
+    /// An IP address with an optional port.
     Address(IpAddr, Option<u16>),
-    /// A name with those below it, or only those; and a port.
+    /// A domain with an optional port. Matches all subdomains, and also the domain itself unless `is_subdomains_only`
+    /// is set.
     Name {
         name: String,
-        is_only_below: bool,
+        is_subdomains_only: bool,
         port: Option<u16>,
     },
 }
@@ -53,7 +54,7 @@ impl Proxies {
         Self { http: proxy("HTTP_PROXY"), https: proxy("HTTPS_PROXY"), direct }
     }
 
-    /// Returns the proxy for a URL. This machine is always reached directly.
+    /// Returns the proxy to use for `url`, if any. `localhost` and loopback addresses always bypass the proxy.
     pub(super) fn of_url(&self, url: &GoUrl) -> Option<&GoUrl> {
         let proxy = if url.scheme() == "https" { self.https.as_ref() } else { self.http.as_ref() }?;
         let host = url.host().to_ascii_lowercase();
@@ -90,26 +91,26 @@ impl Direct {
             return Some(Self::Address(ip, port));
         }
         let name = name.strip_prefix('*').unwrap_or(name).to_lowercase();
-        let is_only_below = name.starts_with('.');
-        Some(Self::Name { name: name.trim_start_matches('.').to_owned(), is_only_below, port })
+        let is_subdomains_only = name.starts_with('.');
+        Some(Self::Name { name: name.trim_start_matches('.').to_owned(), is_subdomains_only, port })
     }
 
-    /// Returns whether a host, whose address is given if it is one, and its port are among these.
+    /// Returns whether this entry matches `host` and `port`. `ip` is the parsed host, if the host is an IP address.
     fn has(&self, host: &str, ip: Option<IpAddr>, port: u16) -> bool {
         match (self, ip) {
             (Self::All, _) => true,
             (Self::Network(network, bits), Some(ip)) => is_within(ip, *network, *bits),
             (Self::Address(own, only), Some(ip)) => *own == ip && only.is_none_or(|only| port == only),
-            (Self::Name { name, is_only_below, port: only }, None) => {
+            (Self::Name { name, is_subdomains_only, port: only }, None) => {
                 let below = host.strip_suffix(name.as_str()).is_some_and(|rest| rest.ends_with('.'));
-                (below || (host == name && !is_only_below)) && only.is_none_or(|only| port == only)
+                (below || (host == name && !is_subdomains_only)) && only.is_none_or(|only| port == only)
             }
             _ => false,
         }
     }
 }
 
-/// Returns whether an address begins as a network does, in this many bits.
+/// Returns whether the first `bits` bits of `ip` and `network` are equal.
 fn is_within(ip: IpAddr, network: IpAddr, bits: u32) -> bool {
     let same = |differing_from: u32, length: u32| differing_from >= bits.min(length);
     match (ip, network) {
@@ -119,12 +120,14 @@ fn is_within(ip: IpAddr, network: IpAddr, bits: u32) -> bool {
     }
 }
 
-/// Returns whether a proxy makes requests itself, for whole URLs, and does not only connect.
+/// Returns whether `proxy` can forward HTTP requests. Other proxies can only tunnel connections.
 pub(super) fn makes_requests(proxy: &GoUrl) -> bool {
     matches!(proxy.scheme(), "http" | "https")
 }
 
-/// Connects to a server by way of a proxy, or only to the proxy if that makes the request. An error is a sentence.
+/// Opens a tunnel to a server through a proxy. No tunnel is needed if `is_request` is set and the proxy can forward
+/// HTTP requests. In that case, this function only connects to the proxy. On failure, returns a message for the check's
+/// output.
 pub(super) async fn connect(
     resolver: &Resolver,
     tls: &Tls,
@@ -151,7 +154,8 @@ pub(super) async fn connect(
     Ok(stream)
 }
 
-/// Asks a proxy to connect this stream to a server. An error is a sentence.
+/// Sends a `CONNECT` request that turns `stream` into a tunnel to `server`. On failure, returns a message for the
+/// check's output.
 async fn open_tunnel(stream: &mut Box<dyn Stream>, proxy: &GoUrl, server: &str) -> Result<(), String> {
     let failed = |error: std::io::Error| format!("proxy {}: {error}", proxy.host());
     let authorization = proxy.credentials().map(|value| format!("Proxy-Authorization: {value}\r\n"));
@@ -159,7 +163,7 @@ async fn open_tunnel(stream: &mut Box<dyn Stream>, proxy: &GoUrl, server: &str) 
     stream.write_all(request.as_bytes()).await.map_err(failed)?;
     let mut answer = Vec::new();
     while !answer.ends_with(b"\r\n\r\n") {
-        // What follows the head belongs to the server.
+        // Read one byte at a time, because any data after the headers comes from the server.
         answer.push(stream.read_u8().await.map_err(failed)?);
         if answer.len() > ANSWER_BYTES {
             return Err("the proxy's response is too large".to_owned());
@@ -178,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn some_hosts_are_reached_without_a_proxy() {
+    fn local_and_no_proxy_hosts_bypass_the_proxy() {
         let proxies = Proxies::of(|name| {
             let value = match name {
                 "HTTP_PROXY" => "10.0.0.1:3128",

@@ -1,4 +1,4 @@
-//! Redirects.
+//! Builds the follow-up request for an HTTP redirect, for checks and downloads.
 
 use bytes::Bytes;
 use hyper::header::{self, HeaderMap};
@@ -29,12 +29,12 @@ impl Step {
                 next.headers.remove(content);
             }
         }
-        if is_elsewhere(&self.url, &next.url) {
+        if is_other_server(&self.url, &next.url) {
             for secret in [header::AUTHORIZATION, header::COOKIE] {
                 next.headers.remove(secret);
             }
         }
-        // A `Host` that the check sets counts as long as redirects are relative.
+        // A custom `Host` header is kept only across relative redirects.
         if is_absolute(&location) {
             next.host = None;
         }
@@ -45,8 +45,8 @@ impl Step {
     }
 }
 
-/// Returns whether a URL leads to another server, which must not receive the credentials.
-fn is_elsewhere(from: &GoUrl, to: &GoUrl) -> bool {
+/// Returns whether a redirect changes the host or port, or drops TLS. Credentials must not be forwarded in those cases.
+fn is_other_server(from: &GoUrl, to: &GoUrl) -> bool {
     !from.host().eq_ignore_ascii_case(to.host())
         || from.port() != to.port()
         || (from.scheme() == "https" && to.scheme() != "https")

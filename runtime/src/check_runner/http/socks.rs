@@ -1,4 +1,4 @@
-//! SOCKS proxies, version 5 (RFC 1928), with a user and a password if the proxy wants them (RFC 1929).
+//! A SOCKS5 client (RFC 1928) for HTTP checks, with optional username and password authentication (RFC 1929).
 
 use std::net::IpAddr;
 
@@ -14,12 +14,13 @@ const NO_AUTHENTICATION: u8 = 0;
 const BY_PASSWORD: u8 = 2;
 const CONNECT: u8 = 1;
 
-/// Types of addresses.
+/// The SOCKS address types.
 const IPV4: u8 = 1;
 const NAME: u8 = 3;
 const IPV6: u8 = 4;
 
-/// Asks a proxy to connect this stream to a server. `credentials` are those of a URL, as HTTP has them. An error is a sentence.
+/// Performs the SOCKS handshake that connects `stream` to a server. `credentials` is an HTTP Basic `Authorization`
+/// value built from the proxy's URL. On failure, returns a message for the check's output.
 pub(super) async fn connect(
     stream: &mut TcpStream,
     credentials: Option<&str>,
@@ -49,9 +50,9 @@ pub(super) async fn connect(
     let mut head = [0; 4];
     stream.read_exact(&mut head).await.map_err(failed)?;
     if head[1] != 0 {
-        return Err(format!("the SOCKS proxy did not connect to {host}: {}", reason(head[1])));
+        return Err(format!("the SOCKS proxy could not connect to {host}: {}", reason(head[1])));
     }
-    // What follows is the proxy's own address, which nobody needs.
+    // Skip the rest of the reply, which holds the proxy's bound address and port.
     let length = match head[3] {
         IPV4 => 4,
         IPV6 => 16,
@@ -62,7 +63,7 @@ pub(super) async fn connect(
     Ok(())
 }
 
-/// Returns the message with a user and a password, each behind its length.
+/// Encodes the authentication request, which holds the length-prefixed username and password.
 fn authentication(credentials: &str) -> Result<Vec<u8>, String> {
     let pair = BASE64_STANDARD.decode(credentials.trim_start_matches("Basic ")).unwrap_or_default();
     let colon = pair.iter().position(|byte| *byte == b':').unwrap_or(pair.len());
@@ -74,7 +75,7 @@ fn authentication(credentials: &str) -> Result<Vec<u8>, String> {
     Ok(message)
 }
 
-/// Returns a host as a request has it. A name is looked up by the proxy.
+/// Encodes a host as a SOCKS address. Host names are left for the proxy to resolve.
 fn address(host: &str) -> Result<Vec<u8>, String> {
     Ok(match without_zone(host).parse() {
         Ok(IpAddr::V4(ip)) => [&[IPV4], &ip.octets()[..]].concat(),

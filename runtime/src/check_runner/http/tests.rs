@@ -1,4 +1,4 @@
-//! The client against local test servers.
+//! Tests the HTTP check client against local servers.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -14,8 +14,8 @@ use tokio_rustls::TlsAcceptor;
 use super::*;
 use crate::process::testing::{TIMEOUT, tasks};
 
-/// A server that records requests, and answers each by its first line. After a response it closes the connection, but
-/// hangs after one that ends with "…".
+/// A test server that records requests and chooses each response based on the request line. The server closes the
+/// connection after responding. If the response ends with "…", the server hangs instead.
 struct Server {
     address: SocketAddr,
     seen: Arc<Mutex<Vec<String>>>,
@@ -45,7 +45,7 @@ impl Server {
                 let (tls, log) = (tls.clone(), log.clone());
                 open.spawn(async move {
                     match tls {
-                        // A client that does not like the certificate hangs up.
+                        // The handshake fails if the client rejects the certificate.
                         Some(tls) => {
                             if let Ok(stream) = tls.accept(stream).await {
                                 serve(stream, &log, answer).await;
@@ -176,7 +176,7 @@ async fn request_has_given_and_default_headers() {
 }
 
 #[tokio::test]
-async fn timeout_fails_before_the_head_only() {
+async fn timeout_fails_the_check_only_before_the_headers_arrive() {
     let server = Server::start(|line| match line {
         "GET /silent HTTP/1.1" => "…".to_owned(),
         _ => "HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\nsome of it…".to_owned(),
@@ -189,7 +189,7 @@ async fn timeout_fails_before_the_head_only() {
 }
 
 #[tokio::test]
-async fn any_host_may_stand_in_brackets() {
+async fn ipv4_host_may_be_bracketed() {
     let server = Server::start(|_| "HTTP/1.1 204 No Content\r\n\r\n".to_owned()).await;
     let url = format!("http://[{}]:{}/", server.address.ip(), server.address.port());
     assert_eq!(ask(get(url)).await, answered(204, "No Content", ""));
@@ -220,8 +220,8 @@ async fn host_may_be_empty_or_have_a_zone() {
 }
 
 #[tokio::test]
-async fn ambiguous_address_is_not_asked() {
-    // Browsers and the system read these as addresses of this machine.
+async fn ambiguous_address_is_rejected_without_connecting() {
+    // Browsers and the system resolver would interpret the hosts below as loopback addresses.
     let listener = std::net::TcpListener::bind("0.0.0.0:0").unwrap();
     listener.set_nonblocking(true).unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -243,7 +243,7 @@ async fn ambiguous_address_is_not_asked() {
 }
 
 #[tokio::test]
-async fn impossible_request_fails_with_reason() {
+async fn invalid_or_unreachable_request_fails_with_a_reason() {
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = free.local_addr().unwrap();
     drop(free);
@@ -296,7 +296,7 @@ async fn redirects_are_followed_up_to_a_limit() {
 }
 
 #[test]
-fn redirect_elsewhere_drops_credentials_and_host() {
+fn redirect_to_another_server_drops_credentials_and_host() {
     let step = |to: &str| {
         let header = ["Authorization", "Cookie", "Host", "X-Other"];
         let header = header.into_iter().map(|name| (name.to_owned(), vec!["v".to_owned()])).collect();
@@ -318,7 +318,7 @@ fn redirect_elsewhere_drops_credentials_and_host() {
     assert_eq!(has(&step("//b.example/")), (false, true));
 }
 
-/// Starts a server with a self-signed certificate, which may say that it is one of an authority.
+/// Starts a server with a self-signed certificate. `is_ca` controls whether the certificate is marked as a CA.
 async fn self_signed(name: &str, is_ca: rcgen::IsCa) -> (Server, CertificateDer<'static>) {
     let mut params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
     params.is_ca = is_ca;
@@ -341,7 +341,7 @@ async fn certificate_is_verified_unless_skipped() {
     let skip = |url: &str| Request { tls_skip_verify: true, ..get(url) };
     assert_eq!(ask(skip(&url)).await, answered(200, "OK", "secret"));
     assert_eq!(ask_by(Tls::trusting(certificate), get(url), TIMEOUT).await, answered(200, "OK", "secret"));
-    // The certificate of another host.
+    // This server's certificate is issued for a different host.
     let (server, certificate) = self_signed("elsewhere.example", rcgen::IsCa::NoCa).await;
     let url = server.url("/").replace("http:", "https:");
     let trusting = Tls::trusting(certificate);
@@ -349,7 +349,7 @@ async fn certificate_is_verified_unless_skipped() {
     assert_eq!(ask(skip(&url)).await, answered(200, "OK", "secret"));
     let named = Request { server_name: "elsewhere.example".to_owned(), ..get(url) };
     assert_eq!(ask_by(trusting.clone(), named, TIMEOUT).await, answered(200, "OK", "secret"));
-    // The same by a check that only connects.
+    // TCP checks with TLS verify the certificate in the same way.
     let (resolver, address) = (Resolver::new(), server.address.to_string());
     let mut by = Connection::default();
     by.tcp_by_tls = true;
@@ -358,7 +358,7 @@ async fn certificate_is_verified_unless_skipped() {
     assert_eq!(tcp::ask(&resolver, &trusting, &address, &by).await, CheckResult::Connected);
     (by.server_name, by.tcp_skip_verify) = (String::new(), true);
     assert_eq!(tcp::ask(&resolver, &trusting, &address, &by).await, CheckResult::Connected);
-    // What accepts connections and knows no TLS.
+    // The check fails if the server accepts the connection but does not support TLS.
     let plain = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = plain.local_addr().unwrap().to_string();
     let accepting = async { drop(plain.accept().await) };
@@ -367,21 +367,21 @@ async fn certificate_is_verified_unless_skipped() {
 }
 
 #[tokio::test]
-async fn trusted_certificate_may_be_its_own_authority() {
+async fn trusted_ca_certificate_may_be_the_server_certificate() {
     let authority = || rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let (server, certificate) = self_signed("127.0.0.1", authority()).await;
     let url = server.url("/").replace("http:", "https:");
     let trusting = |certificate: &CertificateDer<'static>| Tls::trusting(certificate.clone());
     assert_eq!(ask_by(trusting(&certificate), get(url.clone()), TIMEOUT).await, answered(200, "OK", "secret"));
-    let (other, stranger) = self_signed("elsewhere.example", authority()).await;
-    failure(ask_by(trusting(&stranger), get(url), TIMEOUT).await);
+    let (other, unrelated) = self_signed("elsewhere.example", authority()).await;
+    failure(ask_by(trusting(&unrelated), get(url), TIMEOUT).await);
     let url = other.url("/").replace("http:", "https:");
-    let reason = failure(ask_by(trusting(&stranger), get(url), TIMEOUT).await);
+    let reason = failure(ask_by(trusting(&unrelated), get(url), TIMEOUT).await);
     assert!(reason.contains("not for 127.0.0.1"), "{reason}");
 }
 
 #[tokio::test]
-async fn proxy_is_asked_for_the_whole_url() {
+async fn proxy_receives_the_absolute_url() {
     let proxy = Server::start(|line| match line {
         "GET http://web.example/x?y HTTP/1.1" => "HTTP/1.1 200 OK\r\n\r\nby proxy".to_owned(),
         other => panic!("unexpected: {other}"),
@@ -401,7 +401,8 @@ async fn proxy_is_asked_for_the_whole_url() {
     assert!(request.contains("proxy-authorization: Basic dTpw") && request.contains("host: web.example"), "{request}");
 }
 
-/// Accepts one connection as a SOCKS proxy, and answers the request that comes over it. Returns what it was asked for.
+/// Acts as a SOCKS proxy for one connection and answers the tunneled HTTP request. Returns the bytes that the client
+/// sent during the SOCKS handshake.
 async fn socks_proxy(listener: TcpListener, wants_password: bool) -> Vec<u8> {
     let (mut stream, _) = listener.accept().await.unwrap();
     let read = async |stream: &mut tokio::net::TcpStream, length: usize| {
@@ -420,7 +421,7 @@ async fn socks_proxy(listener: TcpListener, wants_password: bool) -> Vec<u8> {
     let head = read(&mut stream, 5).await;
     let rest = read(&mut stream, usize::from(head[4]) + 2).await;
     asked.extend([head, rest].concat());
-    // Its own address is a name.
+    // The reply gives the proxy's bound address as a domain name.
     stream.write_all(&[5, 0, 0, 3, 1, b'p', 0, 80]).await.unwrap();
     serve(stream, &Mutex::default(), |line| format!("HTTP/1.1 200 OK\r\n\r\n{line}")).await;
     asked
@@ -444,7 +445,7 @@ async fn socks_proxy_connects_to_the_server() {
 }
 
 #[tokio::test]
-async fn proxy_may_be_reached_by_tls() {
+async fn proxy_connection_may_use_tls() {
     let (proxy, certificate) = self_signed("127.0.0.1", rcgen::IsCa::NoCa).await;
     let url = proxy.url("").replace("http:", "https:");
     let proxies = Arc::new(Proxies::of(|name| if name == "HTTP_PROXY" { url.clone() } else { String::new() }));
@@ -464,12 +465,12 @@ async fn download_trusts_only_the_given_authority_and_limits_the_body() {
         format!("\u{feff}-----BEGIN CERTIFICATE-----\r\n{body}\r\n-----END CERTIFICATE-----\r\n")
     };
     let (server, certificate) = self_signed("127.0.0.1", rcgen::IsCa::NoCa).await;
-    let (_, stranger) = self_signed("127.0.0.1", rcgen::IsCa::NoCa).await;
+    let (_, unrelated) = self_signed("127.0.0.1", rcgen::IsCa::NoCa).await;
     let (url, (tasks, _end, _inbox)) = (server.url("/").replace("http:", "https:"), tasks());
     let client = Client { proxies: Arc::default(), ..Client::new(tasks, Resolver::new()) };
     assert_eq!(client.download(&url, &pem(&certificate), 6).await.unwrap(), "secret");
     assert!(client.download(&url, &pem(&certificate), 5).await.unwrap_err().contains("limit of 5 bytes"));
-    for authorities in [pem(&stranger), String::new()] {
+    for authorities in [pem(&unrelated), String::new()] {
         assert!(client.download(&url, &authorities, 6).await.unwrap_err().starts_with("tls: "));
     }
 }

@@ -1,4 +1,4 @@
-//! TLS connections, with or without verification of the server's certificate.
+//! Opens TLS connections for health checks, with or without verifying the server's certificate.
 
 use std::sync::Arc;
 
@@ -13,7 +13,8 @@ use crate::check_runner::exchange::Stream;
 use crate::check_runner::tcp::without_zone;
 use crate::tls::{Material, explain, unverified};
 
-/// TLS configurations, made when first needed: the system has many certificates.
+/// The TLS client configurations for checks. They are created lazily because loading the system's certificates is
+/// expensive.
 #[derive(Clone, Default)]
 pub(in crate::check_runner) struct Tls {
     verified: Arc<OnceCell<Arc<ClientConfig>>>,
@@ -27,13 +28,13 @@ impl Tls {
         Self::trusting_all(vec![certificate])
     }
 
-    /// Returns configurations that trust these authorities instead of the system's.
+    /// Returns configurations that trust only `authorities` instead of the system's CAs.
     pub(super) fn trusting_all(authorities: Vec<rustls::pki_types::CertificateDer<'static>>) -> Self {
         let verified = Material::trusting(authorities).client();
         Self { verified: Arc::new(OnceCell::new_with(Some(verified))), ..Self::default() }
     }
 
-    /// Performs the TLS handshake. An error is a sentence.
+    /// Performs the TLS handshake. On failure, returns a message for the check's output.
     pub(in crate::check_runner) async fn secure<S: Stream>(
         &self,
         stream: S,
@@ -44,7 +45,7 @@ impl Tls {
         handshake(config, stream, host).await
     }
 
-    /// The same for a connection that speaks HTTP/2.
+    /// Performs the TLS handshake and offers HTTP/2 through ALPN.
     pub(in crate::check_runner) async fn secure_http2(
         &self,
         stream: TcpStream,
@@ -66,12 +67,13 @@ impl Tls {
     }
 }
 
-/// Returns the name that a server's certificate must have: the one that the check names, or else its host.
+/// Returns the name to verify in a server's certificate. Uses the configured name `named`, or `host` if `named` is
+/// empty.
 pub(in crate::check_runner) fn name_of(host: &str, named: &str) -> String {
     if named.is_empty() { host } else { named }.to_owned()
 }
 
-/// Performs a handshake with the server of this name.
+/// Performs the TLS handshake with `host` as the server name.
 pub(in crate::check_runner) async fn handshake<S: Stream>(
     config: Arc<ClientConfig>,
     stream: S,

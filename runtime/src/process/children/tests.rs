@@ -1,4 +1,4 @@
-//! Real commands, with the test in the role of the core.
+//! Tests `Children` with real processes. Each test plays the role of the engine.
 
 use std::path::Path;
 use std::sync::mpsc::Receiver;
@@ -41,7 +41,7 @@ impl Fixture {
         }
     }
 
-    /// Returns the whole output, and how the command ended.
+    /// Waits for the command to exit, and returns its complete output and its exit status.
     fn follow_through(&mut self) -> (Vec<u8>, Ended) {
         let mut written = Vec::new();
         loop {
@@ -60,7 +60,7 @@ impl Fixture {
         }
     }
 
-    /// Stops the agent. No end of a command may be reported after that.
+    /// Simulates stopping the agent, and asserts that no command exit is reported afterwards.
     async fn close(self) {
         drop(self.children);
         self.end.end().await;
@@ -90,7 +90,7 @@ async fn run(order: CommandSpec) -> (String, Ended) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn lines_programs_and_scripts_run() {
+async fn shell_commands_programs_and_scripts_run() {
     let both = "echo out; echo err >&2; cat; exit 3";
     assert_eq!(run(line(both)).await, ("out\nerr\n".to_owned(), exited(3)), "and there is nothing to read");
     let program = CommandSpec::Program(["echo", "$HOME", "a b"].map(str::to_owned).to_vec());
@@ -104,13 +104,14 @@ async fn lines_programs_and_scripts_run() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn environment_reaches_the_command_as_text() {
+async fn environment_values_are_not_interpreted_by_the_shell() {
     assert_eq!(run(line("echo \"$LICTOR_PARAM_V\"")).await, ("$(echo injected); `id`\n".to_owned(), exited(0)));
 }
 
-/// The background process ignores SIGTERM and does not hold the output, so the command ends without it.
+/// The command starts a background process that ignores SIGTERM. That process does not keep the output pipe open, so
+/// the command exits while the process is still running.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn terminated_command_takes_its_group_along() {
+async fn terminating_a_command_kills_the_rest_of_its_group() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("pid");
     let text = format!("sh -c 'trap \"\" TERM; echo $$ >{}; exec sleep 1000' >/dev/null 2>&1 & wait", file.display());
@@ -163,7 +164,8 @@ async fn output_is_read_up_to_the_credit() {
         Some(true)
     );
     fixture.signal(Signal::Terminate);
-    // The pipe is full. Without a reader the command's end goes unnoticed, which is why there is a kill.
+    // The output allowance is used up, so the task does not read the pipe and cannot notice that the command has
+    // exited. A kill signal makes the task stop waiting.
     fixture.signal(Signal::Kill);
     assert_eq!(fixture.next_event(TIMEOUT), Some(Event::Ended(Ended::Exited { code: None })));
     fixture.close().await;
@@ -187,7 +189,8 @@ async fn terminate_reaches_the_whole_group() {
     let file = directory.path().join("numbers");
     let mut fixture = Fixture::new();
     let name = file.display();
-    // A forked shell drops a signal that arrives before it has reset the trap, so the child reports after its `exec`.
+    // A forked shell loses any signal that arrives before the shell has reset the trap. The child therefore writes its
+    // process ID only after its `exec`.
     let command = format!("trap 'echo bye; exit 7' TERM; sh -c 'echo $$ >{name}; exec sleep 1000' & wait");
     fixture.start(line(&command), PLENTY);
     let sleeper = numbers(&file, 1).await[0];
@@ -214,7 +217,8 @@ async fn kill_ends_group_that_ignores_terminate() {
     fixture.close().await;
 }
 
-/// A process that has left the group holds the output. The killed command is over all the same.
+/// A process leaves the command's group and keeps the output pipe open. The killed command must still be reported as
+/// finished.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn kill_ends_command_despite_escaped_process() {
     let directory = tempfile::tempdir().unwrap();

@@ -1,18 +1,19 @@
-//! Template functions: those of go-sockaddr, and the built-in functions of Go that are useful for addresses.
+//! The functions that templates can call: the functions of go-sockaddr, and the Go built-ins that are useful for
+//! addresses.
 
 use std::cmp::Ordering;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::Found;
+use super::InterfaceAddress;
 use super::run::Value;
 use crate::support::regexp;
 
 /// Calls a function. `machine` lists the addresses of this machine.
-pub(super) fn call(name: &str, mut arguments: Vec<Value>, machine: &[Found]) -> Result<Value, String> {
-    if let Some(value) = general(name, &arguments)? {
+pub(super) fn call(name: &str, mut arguments: Vec<Value>, machine: &[InterfaceAddress]) -> Result<Value, String> {
+    if let Some(value) = call_builtin(name, &arguments)? {
         return Ok(value);
     }
-    // The list to select from is the last argument.
+    // The input list of addresses is the last argument.
     let from = match arguments.last() {
         Some(Value::Addresses(all)) => Some(all.clone()),
         Some(Value::Address(one)) => Some(vec![one.clone()]),
@@ -25,19 +26,19 @@ pub(super) fn call(name: &str, mut arguments: Vec<Value>, machine: &[Found]) -> 
     let texts: Vec<&str> = texts.iter().map(String::as_str).collect();
     match from {
         Some(found) => refine(name, &texts, found),
-        None if CHOOSING.contains(&name) => {
+        None if LIST_FUNCTIONS.contains(&name) => {
             Err(format!("{name} expects a list of addresses as its input, not a string"))
         }
         None => find(name, &texts, machine.to_vec()),
     }
 }
 
-/// Functions that take a list of addresses.
-const CHOOSING: [&str; 10] =
+/// The names of the functions that take a list of addresses.
+const LIST_FUNCTIONS: [&str; 10] =
     ["attr", "Attr", "exclude", "include", "join", "limit", "math", "offset", "sort", "unique"];
 
 /// Calls a built-in function. Returns `None` if there is no built-in function of that name.
-fn general(name: &str, arguments: &[Value]) -> Result<Option<Value>, String> {
+fn call_builtin(name: &str, arguments: &[Value]) -> Result<Option<Value>, String> {
     let shown = || arguments.iter().map(Value::shown).collect::<Result<Vec<_>, _>>();
     Ok(Some(match (name, arguments) {
         ("true", []) => Value::Bool(true),
@@ -79,7 +80,7 @@ fn general(name: &str, arguments: &[Value]) -> Result<Option<Value>, String> {
     }))
 }
 
-/// Formats values like Go's `%s`, `%v`, `%d`, `%q` and `%x`.
+/// Formats values like Go's `printf`. Supports `%s`, `%v`, `%d`, `%q` and `%x`.
 fn printf(format: &str, arguments: &[Value]) -> Result<String, String> {
     let (mut text, mut chars, mut arguments) = (String::new(), format.chars(), arguments.iter());
     while let Some(c) = chars.next() {
@@ -104,8 +105,8 @@ fn printf(format: &str, arguments: &[Value]) -> Result<String, String> {
 }
 
 /// Calls a function that looks up addresses of this machine.
-fn find(name: &str, arguments: &[&str], mut all: Vec<Found>) -> Result<Value, String> {
-    let reachable = |found: &Found| found.is_up && is_forwardable(found.address);
+fn find(name: &str, arguments: &[&str], mut all: Vec<InterfaceAddress>) -> Result<Value, String> {
+    let reachable = |found: &InterfaceAddress| found.is_up && is_forwardable(found.address);
     match (name, arguments) {
         ("GetAllInterfaces", []) => return Ok(Value::Addresses(all)),
         ("GetDefaultInterfaces", []) => all.retain(|found| found.is_default),
@@ -127,7 +128,7 @@ fn find(name: &str, arguments: &[&str], mut all: Vec<Found>) -> Result<Value, St
 }
 
 /// Calls a function that filters, sorts, transforms or describes a list of addresses.
-fn refine(name: &str, arguments: &[&str], mut found: Vec<Found>) -> Result<Value, String> {
+fn refine(name: &str, arguments: &[&str], mut found: Vec<InterfaceAddress>) -> Result<Value, String> {
     let count =
         |text: &str| text.parse::<usize>().map_err(|_| format!("the function {name} expects a number, not \"{text}\""));
     match (name, arguments) {
@@ -172,8 +173,8 @@ fn refine(name: &str, arguments: &[&str], mut found: Vec<Found>) -> Result<Value
     Ok(Value::Addresses(found))
 }
 
-/// Returns the address as an integer, and its netmask.
-fn bits(one: &Found) -> (u128, u128) {
+/// Returns the address and its netmask as integers.
+fn bits(one: &InterfaceAddress) -> (u128, u128) {
     let (address, width) = match one.address {
         IpAddr::V4(address) => (u128::from(address.to_bits()), 32),
         IpAddr::V6(address) => (address.to_bits(), 128),
@@ -187,23 +188,23 @@ fn network_bits(width: u32, prefix: u32) -> u128 {
     !of_hosts & 1_u128.checked_shl(width).map_or(u128::MAX, |all| all - 1)
 }
 
-fn with_bits(one: &Found, bits: u128) -> Found {
+fn with_bits(one: &InterfaceAddress, bits: u128) -> InterfaceAddress {
     let address = match one.address {
         IpAddr::V4(_) => Ipv4Addr::from_bits(bits as u32).into(),
         IpAddr::V6(_) => Ipv6Addr::from_bits(bits).into(),
     };
-    Found { address, ..one.clone() }
+    InterfaceAddress { address, ..one.clone() }
 }
 
 /// Applies an arithmetic operation to an address: `"address" "+1"`, `"network" "-2"` or `"mask" "24"`.
-fn calculated(one: &Found, operation: &str, value: &str) -> Result<Found, String> {
-    let malformed = || format!("invalid arguments for the function math: \"{operation}\" \"{value}\"");
+fn calculated(one: &InterfaceAddress, operation: &str, value: &str) -> Result<InterfaceAddress, String> {
+    let malformed = || format!("invalid arguments for the template function \"math\": \"{operation}\" \"{value}\"");
     let (address, network) = bits(one);
     if operation.eq_ignore_ascii_case("mask") {
         let prefix: u8 = value.trim_start_matches('/').parse().map_err(|_| malformed())?;
         let width = if one.address.is_ipv4() { 32 } else { 128 };
         let masked = with_bits(one, address & network_bits(width, u32::from(prefix)));
-        return Ok(Found { prefix: prefix.min(one.prefix), ..masked });
+        return Ok(InterfaceAddress { prefix: prefix.min(one.prefix), ..masked });
     }
     let number: i64 = value.parse().ok().filter(|_| value.starts_with(['+', '-'])).ok_or_else(malformed)?;
     let added = |to: u128| to.wrapping_add_signed(i128::from(number));
@@ -215,7 +216,7 @@ fn calculated(one: &Found, operation: &str, value: &str) -> Result<Found, String
     }
 }
 
-fn attribute_of(one: &Found, attribute: &str) -> Result<String, String> {
+fn attribute_of(one: &InterfaceAddress, attribute: &str) -> Result<String, String> {
     let (address, network) = bits(one);
     let hosts = if one.address.is_ipv4() { !network & u128::from(u32::MAX) } else { !network };
     let text = |bits| with_bits(one, bits).address.to_string();
@@ -242,11 +243,12 @@ fn attribute_of(one: &Found, attribute: &str) -> Result<String, String> {
     })
 }
 
-fn sort(found: &mut [Found], key: &str) -> Result<(), String> {
+fn sort(found: &mut [InterfaceAddress], key: &str) -> Result<(), String> {
     let name = key.trim_start_matches('-');
     let is_descending = !(key.len() - name.len()).is_multiple_of(2);
     if is_descending {
-        // Reversing before and after a stable sort keeps equal addresses in the order of the less significant keys.
+        // Reverse the list before and after the stable sort. Addresses that are equal under this key then keep their
+        // order from the less significant keys.
         found.reverse();
     }
     match name.trim_start_matches('+') {
@@ -264,7 +266,7 @@ fn sort(found: &mut [Found], key: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn is_selected(one: &Found, selector: &str, wanted: &str) -> Result<bool, String> {
+fn is_selected(one: &InterfaceAddress, selector: &str, wanted: &str) -> Result<bool, String> {
     let is_flagged = |flag: &str| match flag.trim() {
         "up" => Ok(one.is_up),
         "down" => Ok(!one.is_up),
@@ -330,6 +332,6 @@ fn is_link_local(address: IpAddr) -> bool {
     }
 }
 
-fn joined(found: &[Found], attribute: &str, separator: &str) -> Result<String, String> {
+fn joined(found: &[InterfaceAddress], attribute: &str, separator: &str) -> Result<String, String> {
     Ok(found.iter().map(|one| attribute_of(one, attribute)).collect::<Result<Vec<_>, _>>()?.join(separator))
 }

@@ -17,15 +17,15 @@ use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
 use run::Runner;
 
-use super::addresses::outward;
+use super::addresses::default_route_address;
 use crate::settings::PartialConfig;
 
-/// Address of a network interface.
+/// An address of one of this machine's network interfaces.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Found {
+struct InterfaceAddress {
     interface: String,
     address: IpAddr,
-    /// Length of the network's prefix.
+    /// The length of the network prefix in bits.
     prefix: u8,
     is_up: bool,
     /// Whether the default route uses this address.
@@ -39,8 +39,9 @@ pub(super) fn filled(mut config: PartialConfig) -> Result<PartialConfig, String>
 }
 
 /// Returns the addresses of this machine.
-fn addresses() -> Vec<Found> {
-    let default = [outward(Ipv4Addr::UNSPECIFIED.into()), outward(Ipv6Addr::UNSPECIFIED.into())];
+fn addresses() -> Vec<InterfaceAddress> {
+    let default =
+        [default_route_address(Ipv4Addr::UNSPECIFIED.into()), default_route_address(Ipv6Addr::UNSPECIFIED.into())];
     let ip = |address: &SockaddrStorage| {
         let v4 = address.as_sockaddr_in().map(|address| IpAddr::from(address.ip()));
         v4.or_else(|| address.as_sockaddr_in6().map(|address| address.ip().into()))
@@ -52,7 +53,7 @@ fn addresses() -> Vec<Found> {
             Some(IpAddr::V6(mask)) => mask.to_bits().count_ones(),
             None => 0,
         };
-        Some(Found {
+        Some(InterfaceAddress {
             interface: found.interface_name,
             address,
             prefix: u8::try_from(prefix).unwrap_or_default(),
@@ -63,12 +64,12 @@ fn addresses() -> Vec<Found> {
     found.collect()
 }
 
-/// A placeholder for a template that matches no address. It cannot occur in a setting.
+/// The placeholder output of a template that matches no address. This string cannot occur in a setting.
 const NOTHING: &str = "\0";
 
-/// Expands the templates in `text`. A template that matches no address expands to nothing. That is an error only if no
-/// address remains, or if the template has a suffix such as a port.
-fn fill(text: &str, addresses: &[Found]) -> Result<String, String> {
+/// Expands the templates in `text`. A template that matches no address expands to nothing. Fails if the result contains
+/// no address at all. Also fails if a template without a match has a suffix, such as a port.
+fn fill(text: &str, addresses: &[InterfaceAddress]) -> Result<String, String> {
     let named = |why: String| format!("cannot expand the template {text}: {why}");
     let filled = syntax::parse(text).and_then(|nodes| Runner::new(addresses).run(&nodes)).map_err(named)?;
     let mut words = filled.split_whitespace().filter(|word| *word != NOTHING).peekable();
@@ -82,8 +83,8 @@ fn fill(text: &str, addresses: &[Found]) -> Result<String, String> {
 mod tests {
     use super::*;
 
-    fn machine() -> Vec<Found> {
-        let found = |interface: &str, address: &str, prefix, is_default| Found {
+    fn machine() -> Vec<InterfaceAddress> {
+        let found = |interface: &str, address: &str, prefix, is_default| InterfaceAddress {
             interface: interface.to_owned(),
             address: address.parse().unwrap(),
             prefix,
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn template_without_a_result_is_an_error() {
+    fn invalid_or_unmatched_templates_are_errors() {
         for (template, why) in [
             (
                 "{{ GetInterfaceIP \"eth9\" }}",

@@ -2,16 +2,16 @@
 
 use super::functions::call;
 use super::syntax::{BlockKind, Node, Operand, Pipeline};
-use super::{Found, NOTHING};
+use super::{InterfaceAddress, NOTHING};
 
-/// The maximum number of evaluation steps. Nested loops multiply the steps.
-const MOST_STEPS: usize = 100_000;
+/// The maximum number of evaluation steps. The limit is needed because nested loops multiply the number of steps.
+const MAX_STEPS: usize = 100_000;
 
 /// The value of an expression.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Value {
-    Addresses(Vec<Found>),
-    Address(Found),
+    Addresses(Vec<InterfaceAddress>),
+    Address(InterfaceAddress),
     Text(String),
     Number(i64),
     Bool(bool),
@@ -49,7 +49,7 @@ impl Value {
 
 /// The state of one template evaluation.
 pub(super) struct Runner<'a> {
-    machine: &'a [Found],
+    machine: &'a [InterfaceAddress],
     /// The variables in scope. A later variable shadows an earlier one of the same name.
     variables: Vec<(String, Value)>,
     output: String,
@@ -57,13 +57,13 @@ pub(super) struct Runner<'a> {
 }
 
 impl<'a> Runner<'a> {
-    pub(super) fn new(machine: &'a [Found]) -> Self {
-        // `$` is the initial value of dot.
+    pub(super) fn new(machine: &'a [InterfaceAddress]) -> Self {
+        // `$` holds the initial value of dot (`.`), which is the list of all addresses.
         let variables = vec![(String::new(), Value::Addresses(machine.to_vec()))];
         Self { machine, variables, output: String::new(), steps: 0 }
     }
 
-    /// Returns the output of the template. [`NOTHING`] marks each top-level action that matched no address.
+    /// Returns the output of the template. If a top-level action matches no address, its output is [`NOTHING`].
     pub(super) fn run(mut self, nodes: &[Node]) -> Result<String, String> {
         for node in nodes {
             let before = self.output.len();
@@ -76,11 +76,11 @@ impl<'a> Runner<'a> {
         Ok(self.output)
     }
 
-    /// Appends the output of `nodes`. `dot` is the value of the innermost block.
+    /// Evaluates `nodes` and appends their output. `dot` is the value of `.` in the innermost block.
     fn put(&mut self, nodes: &[Node], dot: &Value) -> Result<(), String> {
         for node in nodes {
             self.steps += 1;
-            if self.steps > MOST_STEPS {
+            if self.steps > MAX_STEPS {
                 return Err("the template takes too many steps to evaluate".to_owned());
             }
             match node {

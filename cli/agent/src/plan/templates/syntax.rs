@@ -9,7 +9,7 @@ use lictor_core::hcl::Level;
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Node {
     Text(String),
-    /// `{{ pipeline }}`
+    /// An action of the form `{{ pipeline }}`.
     Output(Pipeline),
     /// `{{ if pipeline }}`, `{{ with pipeline }}` or `{{ range pipeline }}`, with its body and its `{{ else }}` branch.
     Block {
@@ -27,7 +27,7 @@ pub(super) enum BlockKind {
     Range,
 }
 
-/// A chain of commands, and the variables to which the result is assigned. Each command receives the previous result as
+/// A chain of commands, plus the variables that receive its result. Each command gets the previous command's result as
 /// its last argument.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Pipeline {
@@ -37,20 +37,20 @@ pub(super) struct Pipeline {
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Operand {
-    /// Function or one of the words `true`, `false` and `nil`.
+    /// A function name, or one of the words `true`, `false` and `nil`.
     Name(String),
-    /// `$name`, or `$` for the initial value of dot.
+    /// A variable, written as `$name` or as a bare `$`. The bare `$` holds the initial value of dot (`.`).
     Variable(String),
-    /// The value of the innermost block.
+    /// Dot (`.`), which is the value of the innermost block.
     Dot,
-    /// `.Name`, a field of that value.
+    /// A field of the current value (`.`), such as `.Name`.
     Field(String),
     Text(String),
     Number(i64),
     Nested(Pipeline),
 }
 
-/// Token of an action.
+/// A token inside an action (`{{ ... }}`).
 #[derive(Clone, Debug, PartialEq)]
 enum Token {
     Operand(Operand),
@@ -59,21 +59,21 @@ enum Token {
 }
 
 /// Literal text, or an action in braces.
-enum Piece {
+enum Segment {
     Text(String),
     Action(Vec<Token>),
 }
 
-/// Parses a text with templates.
+/// Parses a string that may contain template actions.
 pub(super) fn parse(text: &str) -> Result<Vec<Node>, String> {
-    let mut pieces = pieces(text)?.into_iter();
-    let (nodes, end) = nodes(&mut pieces, Level::TOP)?;
+    let mut segments = segments(text)?.into_iter();
+    let (nodes, end) = nodes(&mut segments, Level::TOP)?;
     if end.is_empty() { Ok(nodes) } else { Err("unexpected {{end}} or {{else}}".to_owned()) }
 }
 
 /// Splits `text` into actions and literal text. `{{-` and `-}}` trim the adjacent whitespace.
-fn pieces(text: &str) -> Result<Vec<Piece>, String> {
-    let (mut pieces, mut rest, mut is_trimmed) = (Vec::new(), text, false);
+fn segments(text: &str) -> Result<Vec<Segment>, String> {
+    let (mut segments, mut rest, mut is_trimmed) = (Vec::new(), text, false);
     loop {
         let (before, after) = rest.split_once("{{").map_or((rest, None), |(before, after)| (before, Some(after)));
         let before = if is_trimmed { before.trim_start() } else { before };
@@ -81,19 +81,19 @@ fn pieces(text: &str) -> Result<Vec<Piece>, String> {
             after.and_then(|after| after.strip_prefix('-')).filter(|after| after.starts_with(char::is_whitespace));
         let before = if trimmed.is_some() { before.trim_end() } else { before };
         if !before.is_empty() {
-            pieces.push(Piece::Text(before.to_owned()));
+            segments.push(Segment::Text(before.to_owned()));
         }
-        let Some(after) = trimmed.or(after) else { return Ok(pieces) };
-        let (tokens, behind, trims) = action(after).map_err(|why| format!("{why} in \"{text}\""))?;
+        let Some(after) = trimmed.or(after) else { return Ok(segments) };
+        let (tokens, remaining, trims) = action(after).map_err(|why| format!("{why} in \"{text}\""))?;
         if !tokens.is_empty() {
-            pieces.push(Piece::Action(tokens));
+            segments.push(Segment::Action(tokens));
         }
-        (rest, is_trimmed) = (behind, trims);
+        (rest, is_trimmed) = (remaining, trims);
     }
 }
 
-/// Tokenizes an action up to its closing braces. Also returns the remaining text, and whether to trim its leading
-/// whitespace.
+/// Tokenizes an action up to its closing braces. Returns the tokens, the remaining text and a trim flag. The flag says
+/// whether to trim leading whitespace from the remaining text.
 fn action(text: &str) -> Result<(Vec<Token>, &str, bool), String> {
     let (mut tokens, mut rest) = (Vec::new(), text);
     if let Some(comment) = text.trim_start().strip_prefix("/*") {
@@ -101,28 +101,28 @@ fn action(text: &str) -> Result<(Vec<Token>, &str, bool), String> {
     }
     loop {
         let trimmed = rest.trim_start();
-        if let Some(behind) = trimmed.strip_prefix("}}") {
-            return Ok((tokens, behind, false));
+        if let Some(remaining) = trimmed.strip_prefix("}}") {
+            return Ok((tokens, remaining, false));
         }
-        if let Some(behind) = trimmed.strip_prefix("-}}") {
-            return Ok((tokens, behind, true));
+        if let Some(remaining) = trimmed.strip_prefix("-}}") {
+            return Ok((tokens, remaining, true));
         }
         let first = trimmed.chars().next().ok_or("missing closing braces")?;
-        let (token, behind) = match first {
+        let (token, remaining) = match first {
             '|' | '(' | ')' | ',' | '=' => (Token::Sign(first), &trimmed[1..]),
             ':' if trimmed.starts_with(":=") => (Token::Sign('='), &trimmed[2..]),
             '"' | '`' => {
-                let (text, behind) = quoted(trimmed, first)?;
-                (Token::Operand(Operand::Text(text)), behind)
+                let (text, remaining) = quoted(trimmed, first)?;
+                (Token::Operand(Operand::Text(text)), remaining)
             }
             _ => {
                 let is_end = |c: char| c.is_whitespace() || "|(),=:\"`}".contains(c);
-                let (word, behind) = trimmed.split_at(trimmed.find(is_end).unwrap_or(trimmed.len()));
-                (Token::Operand(operand(word, first)?), behind)
+                let (word, remaining) = trimmed.split_at(trimmed.find(is_end).unwrap_or(trimmed.len()));
+                (Token::Operand(operand(word, first)?), remaining)
             }
         };
         tokens.push(token);
-        rest = behind;
+        rest = remaining;
     }
 }
 
@@ -158,23 +158,23 @@ fn operand(word: &str, first: char) -> Result<Operand, String> {
     read.ok_or_else(|| format!("unexpected \"{}\"", if word.is_empty() { first.to_string() } else { word.to_owned() }))
 }
 
-/// Parses nodes up to the end of a block. Also returns the tokens of the closing `end` or `else` action, which are
-/// empty at the end of the text.
-fn nodes(pieces: &mut IntoIter<Piece>, level: Level) -> Result<(Vec<Node>, Vec<Token>), String> {
+/// Parses nodes up to the end of a block. Returns the nodes, and the tokens of the `end` or `else` action that closes
+/// the block. The token list is empty if the text ends first.
+fn nodes(segments: &mut IntoIter<Segment>, level: Level) -> Result<(Vec<Node>, Vec<Token>), String> {
     let mut nodes = Vec::new();
-    while let Some(piece) = pieces.next() {
-        let mut tokens = match piece {
-            Piece::Text(text) => {
+    while let Some(segment) = segments.next() {
+        let mut tokens = match segment {
+            Segment::Text(text) => {
                 nodes.push(Node::Text(text));
                 continue;
             }
-            Piece::Action(tokens) => tokens,
+            Segment::Action(tokens) => tokens,
         };
         match keyword(&tokens) {
             Some("end" | "else") => return Ok((nodes, tokens)),
             Some(word) if let Some(kind) = block_kind(word) => {
                 tokens.remove(0);
-                nodes.push(block(kind, tokens, pieces, level)?);
+                nodes.push(block(kind, tokens, segments, level)?);
             }
             _ => nodes.push(Node::Output(whole_pipeline(tokens, level)?)),
         }
@@ -182,21 +182,21 @@ fn nodes(pieces: &mut IntoIter<Piece>, level: Level) -> Result<(Vec<Node>, Vec<T
     Ok((nodes, Vec::new()))
 }
 
-/// Parses the rest of a block whose opening action has the tokens `head`.
-fn block(kind: BlockKind, head: Vec<Token>, pieces: &mut IntoIter<Piece>, level: Level) -> Result<Node, String> {
+/// Parses the rest of a block. `head` holds the tokens of the block's opening action.
+fn block(kind: BlockKind, head: Vec<Token>, segments: &mut IntoIter<Segment>, level: Level) -> Result<Node, String> {
     let level = level.below().map_err(|error| error.to_string())?;
     let pipeline = whole_pipeline(head, level)?;
-    let (then, mut end) = nodes(pieces, level)?;
+    let (then, mut end) = nodes(segments, level)?;
     let mut otherwise = Vec::new();
     if keyword(&end) == Some("else") {
         end.remove(0);
         if let Some(next) = keyword(&end).and_then(block_kind) {
-            // `{{ else if }}` has no end of its own.
+            // `{{ else if }}` shares the `{{ end }}` of the enclosing block.
             end.remove(0);
-            otherwise.push(block(next, end, pieces, level)?);
+            otherwise.push(block(next, end, segments, level)?);
             return Ok(Node::Block { kind, pipeline, then, otherwise });
         }
-        (otherwise, end) = nodes(pieces, level)?;
+        (otherwise, end) = nodes(segments, level)?;
     }
     match keyword(&end) {
         Some("end") if end.len() == 1 => Ok(Node::Block { kind, pipeline, then, otherwise }),
@@ -226,7 +226,7 @@ fn whole_pipeline(tokens: Vec<Token>, level: Level) -> Result<Pipeline, String> 
     if tokens.next().is_some() { Err("unmatched closing parenthesis".to_owned()) } else { Ok(pipeline) }
 }
 
-/// Parses a pipeline up to the end of the action or a closing parenthesis, which is not consumed.
+/// Parses a pipeline up to the end of the action or up to a closing parenthesis. Does not consume the parenthesis.
 fn pipeline(tokens: &mut Peekable<IntoIter<Token>>, level: Level) -> Result<Pipeline, String> {
     let (mut pipeline, mut command) = (Pipeline::default(), Vec::new());
     while let Some(token) = tokens.next_if(|token| *token != Token::Sign(')')) {

@@ -1,7 +1,7 @@
-//! A record of the work that calls cause, from which the owner makes metrics.
+//! A record of completed operations, from which the driver derives metrics.
 //!
-//! The core has no clock, so it reports when an operation began, and the owner measures the time until now. Nothing is
-//! recorded until the owner asks for it, and no decision depends on the record.
+//! The engine has no clock, so it reports only when an operation started, and the driver measures the elapsed time.
+//! Recording starts when the driver first asks for the record. The record never influences the agent's decisions.
 
 use super::{Caller, OpenCall, Stage};
 use crate::api::{Error, Reply, Request, Response, catalog};
@@ -23,17 +23,17 @@ pub enum Operation {
     Session,
     /// The leader renewed a session.
     Renew,
-    /// The leader applied a change of a token, policy or role.
+    /// The leader applied a change to a token, policy or role.
     Acl,
     /// A call's token was resolved without waiting, from the store or the cache.
     TokenKnown,
-    /// A call's token was resolved by asking a server.
+    /// A call's token was resolved by querying a server.
     TokenFetched,
-    /// A call of this agent or of its clients was sent to a server.
+    /// A call from this agent or one of its clients was sent to a server.
     Rpc,
-    /// Such a call failed, because no server or no leader answered.
+    /// A call failed because no server or no leader responded. The call came from this agent or one of its clients.
     RpcFailed,
-    /// Such a call was refused by a limit.
+    /// A call was rejected because of a limit. The call came from this agent or one of its clients.
     RpcExceeded,
     /// A request exceeded a rate limit of this server.
     RateExceeded {
@@ -44,12 +44,12 @@ pub enum Operation {
     },
 }
 
-/// The operations that the owner has not collected yet, each with its start if it took time.
+/// The operations that the driver has not collected yet. Each has a start time, unless it completed instantly.
 #[derive(Debug, Default)]
 pub(in crate::agent) struct Activity(Option<Vec<(Operation, Option<Instant>)>>);
 
 impl Activity {
-    /// Returns the operations since the last call. The first call starts the recording.
+    /// Returns the operations recorded since the last call. The first call enables recording.
     pub(in crate::agent) fn drain(&mut self) -> impl Iterator<Item = (Operation, Option<Instant>)> {
         self.0.get_or_insert_default().drain(..)
     }
@@ -91,7 +91,7 @@ impl Activity {
     }
 }
 
-/// Returns the operation for a request that went through the log.
+/// Returns the operation to record once a request has been written to the log and applied.
 const fn applied(request: &Request) -> Option<Operation> {
     match request {
         Request::Kv(_) => Some(Operation::Kv),
@@ -104,7 +104,7 @@ const fn applied(request: &Request) -> Option<Operation> {
     }
 }
 
-/// Returns the operation for an error that is not about the request itself.
+/// Returns the operation to record for an error. Only limit errors and unavailability errors have one.
 const fn failure(error: &Error) -> Option<Operation> {
     match error {
         Error::Busy { .. } => Some(Operation::RpcExceeded),

@@ -12,16 +12,20 @@ use crate::peers::rpc::Forward;
 #[derive(Debug, Default)]
 pub(crate) struct Deduplication {
     writes: SeenWrites,
-    /// Calls that name no term.
+    /// The calls that any server may handle. These calls carry no term.
     to_any_server: SeenCalls,
     /// The replies to the latest forwarded keyring changes, oldest first.
     key_replies: VecDeque<(Caller, Reply)>,
 }
 
 impl Deduplication {
-    /// Returns whether a write was certainly not accepted before. A duplicate gets no reply: even "not the leader"
-    /// would be wrong if the original took effect. Nor does a write for a term that a previous run led; its sender
-    /// learns of the next leader instead.
+    /// Returns `true` only if this write has certainly not been accepted before.
+    ///
+    /// If the result is `false`, the caller must not reply. Even a "not the leader" reply would be wrong if the
+    /// original write took effect.
+    ///
+    /// A write may also be addressed to a term that this server led before a restart. Such a write gets no reply
+    /// either. Its sender learns about the next leader instead.
     pub(crate) fn is_new(&mut self, from: PeerId, forward: &Forward, raft: &RaftView<'_>) -> bool {
         if forward.term == ANY_SERVER {
             return self.to_any_server.is_new(from, forward.origin, forward.id);
@@ -47,35 +51,37 @@ impl Deduplication {
     }
 }
 
-/// The most replies to keyring changes that are stored. A resend of an earlier change gets no reply.
+/// The maximum number of stored replies to keyring changes. If a change is resent after its reply was evicted, it gets
+/// no reply.
 const MAX_KEY_REPLIES: usize = 64;
 
-/// The most writes that are remembered of one agent.
+/// The maximum number of writes remembered per agent.
 const MAX_REMEMBERED: usize = 1 << 16;
 
-/// The most writes that are remembered in all.
-const MAX_REMEMBERED_IN_ALL: usize = 1 << 20;
+/// The maximum number of writes remembered in total.
+const MAX_REMEMBERED_TOTAL: usize = 1 << 20;
 
-/// The writes of other agents that this server accepted in the last term that it led, so that none is carried out
-/// twice. A server leads a term in one run only: there is nothing to remember beyond it.
+/// The forwarded writes that this server has accepted in its last term as leader. Recording them ensures that no write
+/// is executed twice. This state is not persisted, because a restarted server never leads the same term again.
 #[derive(Debug, Default)]
 struct SeenWrites {
     term: Term,
-    by_origin: BTreeMap<(PeerId, u64), SeenOfOne>,
+    by_origin: BTreeMap<(PeerId, u64), SeenFromOrigin>,
     /// The number of remembered writes.
     total: usize,
 }
 
-/// The writes of one run of one agent. They come with growing numbers, if not quite in order.
+/// The writes received from a single run of one agent. Their IDs increase, but the writes may arrive slightly out of
+/// order.
 #[derive(Debug, Default)]
-struct SeenOfOne {
-    /// The ID up to which all calls count as seen.
+struct SeenFromOrigin {
+    /// The low-water mark. All calls up to this ID count as seen.
     floor: CallId,
     above: BTreeSet<CallId>,
 }
 
 impl SeenWrites {
-    /// Returns whether this write was not seen before; if it is to be carried out now, it is seen from now on.
+    /// Returns whether this write has not been seen before. If `take` is set, also marks the write as seen.
     fn is_new(&mut self, origin: (PeerId, u64), id: CallId, take: bool) -> bool {
         let seen = self.by_origin.entry(origin).or_default();
         if id <= seen.floor || seen.above.contains(&id) {
@@ -88,16 +94,16 @@ impl SeenWrites {
                 seen.floor = seen.above.pop_first().unwrap_or_default();
                 self.total -= 1;
             }
-            if self.total > MAX_REMEMBERED_IN_ALL {
-                self.forget_half_of_one();
+            if self.total > MAX_REMEMBERED_TOTAL {
+                self.halve_largest_origin();
             }
         }
         true
     }
 
-    /// Forgets the earlier half of one run's writes, which then all count as seen: that of which the most are
-    /// remembered.
-    fn forget_half_of_one(&mut self) {
+    /// Finds the agent run with the most entries, and drops the older half of those entries. The run's `floor` is
+    /// raised, so the dropped writes still count as seen.
+    fn halve_largest_origin(&mut self) {
         let Some(most) = self.by_origin.values_mut().max_by_key(|seen| seen.above.len()) else { return };
         let half = most.above.len().div_ceil(2);
         let Some(last) = most.above.iter().nth(half - 1).copied() else { return };
@@ -107,7 +113,8 @@ impl SeenWrites {
     }
 }
 
-/// The latest non-idempotent calls without a term. No term bounds them, so their number does.
+/// The most recent non-idempotent calls that carry no term. These calls cannot be forgotten when the term changes, so
+/// their number is capped instead.
 #[derive(Debug, Default)]
 struct SeenCalls {
     known: BTreeSet<(PeerId, u64, CallId)>,
@@ -115,7 +122,7 @@ struct SeenCalls {
 }
 
 impl SeenCalls {
-    /// Returns whether this one was not seen before. It is seen from now on.
+    /// Marks a call as seen and returns whether it was new.
     fn is_new(&mut self, from: PeerId, origin: u64, id: CallId) -> bool {
         let call = (from, origin, id);
         let is_new = self.known.insert(call);
@@ -136,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_writes_of_many_agents_are_remembered_within_a_limit_and_none_is_taken_on_twice() {
+    fn remembered_writes_are_bounded_and_never_accepted_twice() {
         let (mut taken, each) = (SeenWrites::default(), 40_000);
         let agents = 40_u64;
         let origin = |agent| (PeerId::numbered(agent), agent);
@@ -147,7 +154,7 @@ mod tests {
         }
         let remembered: usize = taken.by_origin.values().map(|seen| seen.above.len()).sum();
         assert_eq!(remembered, taken.total);
-        assert!(remembered <= MAX_REMEMBERED_IN_ALL, "{remembered}");
+        assert!(remembered <= MAX_REMEMBERED_TOTAL, "{remembered}");
         for id in (1..=each).step_by(997).chain([each]) {
             assert!((0..agents).all(|agent| !taken.is_new(origin(agent), CallId(id), true)), "{id}");
         }

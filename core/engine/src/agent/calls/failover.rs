@@ -8,28 +8,28 @@ use crate::state::prepared;
 use crate::state::store::Store;
 use crate::time::Duration;
 
-/// The time after which the next datacenter is asked as well. DNS clients give up after 5 s, before an unreachable
-/// datacenter times out.
+/// The failover delay. If a datacenter has not answered within this time, the next one is queried in parallel. Waiting
+/// for a full timeout would take too long, because DNS clients give up after 5 s.
 pub(crate) const NEXT_DATACENTER_AFTER: Duration = Duration::from_secs(1);
 
-/// A prepared query that has found nothing in its own datacenter, on its way through others.
+/// The failover state of a prepared query. Failover starts if the query finds no instances in its own datacenter.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Failover {
     query: Box<Query>,
     limit: usize,
     read: ReadOptions,
-    /// The datacenters that have not been asked.
+    /// The datacenters that have not been queried yet.
     left: VecDeque<String>,
     asked: usize,
-    /// The number of datacenters that were asked and have not answered.
+    /// The number of queried datacenters that have not answered yet.
     open: usize,
-    /// The answer if none of them has anything.
+    /// The result to return if no datacenter has any instances.
     nothing: Read<ExecutedQuery>,
 }
 
 impl Failover {
-    /// Returns the failover of a query that has found nothing and names other datacenters. `known` are all datacenters,
-    /// this one first and then the nearest.
+    /// Returns the failover state if the query needs to fail over. This is the case if the query found no instances and
+    /// names other datacenters to try. `known` lists all datacenters by distance, starting with this one.
     pub(crate) fn of(store: &Store, request: &AnyRequest, reply: &Reply, known: &[String]) -> Option<Self> {
         let AnyRequest::Prepared(Request::Execute { name, limit, read, .. }) = request else { return None };
         let Ok(Response::Executed(nothing)) = reply else { return None };
@@ -51,7 +51,7 @@ impl Failover {
         })
     }
 
-    /// Returns the next datacenter with its request; `None` if all were asked.
+    /// Returns the next datacenter and its request, or `None` if all have been queried.
     pub(crate) fn next(&mut self) -> Option<(String, AnyRequest)> {
         let datacenter = self.left.pop_front()?;
         self.asked += 1;
@@ -60,12 +60,12 @@ impl Failover {
         Some((datacenter, Request::Remote { query, limit, read }.into()))
     }
 
-    /// Returns whether a datacenter that was asked has not answered yet.
+    /// Returns whether a queried datacenter has not answered yet.
     pub(crate) fn is_open(&self) -> bool {
         self.open > 0
     }
 
-    /// Handles the reply of a datacenter. Returns it if it has instances.
+    /// Handles a datacenter's reply. Returns the response if it contains instances.
     pub(crate) fn handle_reply(&mut self, reply: Reply) -> Option<Response> {
         self.open = self.open.saturating_sub(1);
         let Ok(Response::Executed(mut read)) = reply else { return None };
@@ -73,7 +73,7 @@ impl Failover {
         (!read.value.instances.is_empty()).then_some(Response::Executed(read))
     }
 
-    /// Returns the answer if no datacenter has found anything.
+    /// Returns the response to use if no datacenter has found any instances.
     pub(crate) fn nothing(mut self) -> Response {
         self.nothing.value.failovers = self.asked;
         Response::Executed(self.nothing)

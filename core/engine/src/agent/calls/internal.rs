@@ -1,4 +1,4 @@
-//! Calls that the agent itself makes on its cluster: like any client's, with itself as the caller.
+//! Tracks the calls that the agent itself makes to the cluster. They take the same path as a client's calls.
 
 use std::collections::BTreeMap;
 
@@ -6,29 +6,29 @@ use crate::agent::action::InternalCall;
 use crate::api::Reply;
 use crate::id::InternalCallId;
 
-/// The internal calls without a reply yet.
+/// The internal calls that are waiting for a reply.
 #[derive(Debug, Default)]
 pub(crate) struct InternalCalls {
     last: InternalCallId,
     open: BTreeMap<InternalCallId, InternalCall>,
-    /// Those that were answered in this batch.
+    /// The calls that were answered in this batch, with their replies.
     answered: Vec<(InternalCallId, Reply)>,
 }
 
 impl InternalCalls {
-    /// Gives a call its number.
+    /// Registers a new call and returns its ID.
     pub(crate) fn begin(&mut self, call: InternalCall) -> InternalCallId {
         self.last = self.last.next();
         self.open.insert(self.last, call);
         self.last
     }
 
-    /// Forgets the calls that are as `unwanted`, and returns their numbers. What they ask for may still happen.
+    /// Removes the calls for which `unwanted` returns true, and returns their IDs. The calls may still take effect.
     pub(crate) fn give_up(&mut self, unwanted: impl Fn(&InternalCall) -> bool) -> Vec<InternalCallId> {
         self.open.extract_if(.., |_, call| unwanted(call)).map(|(id, _)| id).collect()
     }
 
-    /// Returns whether a call fetches a response for the cache of reads.
+    /// Returns whether a call fetches a response for the read cache.
     pub(crate) fn is_for_cache(&self, id: InternalCallId) -> bool {
         matches!(self.open.get(&id), Some(InternalCall::Cache(_)))
     }
@@ -38,12 +38,12 @@ impl InternalCalls {
         self.answered.push((id, reply));
     }
 
-    /// Takes out the replies of this batch.
+    /// Removes and returns the replies of this batch.
     pub(crate) fn take_answered(&mut self) -> Vec<(InternalCallId, Reply)> {
         std::mem::take(&mut self.answered)
     }
 
-    /// Closes a call that was answered, unless it was given up.
+    /// Closes an answered call and returns its purpose, or `None` if the call was cancelled.
     pub(crate) fn finish(&mut self, id: InternalCallId) -> Option<InternalCall> {
         self.open.remove(&id)
     }

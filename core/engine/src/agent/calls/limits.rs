@@ -8,39 +8,11 @@ use crate::api::{Error, Request, catalog, kv, snapshot, txn};
 use crate::config::Limits;
 use crate::peers::wire;
 
-/// The largest step of a restoration, which is one entry of the log.
+/// The maximum size of a restore step, which is a single log entry.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// The largest registration, which is one entry of the log.
+/// The maximum size of a registration, which is a single log entry.
 const REGISTRATION_BYTES: usize = 512 << 10;
-
-/// Refuses a request that is too large, or names something in a way that nothing can be named.
-///
-/// # Errors
-/// With what is wrong.
-pub(crate) fn check(limits: &Limits, request: &Request) -> Result<(), Error> {
-    match request {
-        Request::Snapshot(snapshot::Request::Restore { step: Step::Piece { bytes, .. }, .. })
-            if bytes.len() > PIECE_BYTES =>
-        {
-            let text = format!(
-                "a chunk of {} bytes exceeds the limit of {PIECE_BYTES} bytes; send smaller chunks",
-                bytes.len()
-            );
-            Err(Error::MalformedImage(text))
-        }
-        Request::Catalog(
-            catalog::Request::Register(_) | catalog::Request::RegisterKeepingNode(_) | catalog::Request::Deregister(_),
-        ) => check_registration(request),
-        Request::Session(session) => check_registration(request).and_then(|()| check_session(session)),
-        Request::Prepared(query) => check_registration(request).and_then(|()| check_query(query)),
-        Request::Acl(token) => check_token(token),
-        Request::Txn(txn) => limits.check_txn(txn),
-        Request::History(request) => request.validate(limits.key_bytes),
-        Request::Kv(request) => check_key(limits, request),
-        _ => Ok(()),
-    }
-}
 
 fn check_registration(request: &Request) -> Result<(), Error> {
     if wire::size(request) > REGISTRATION_BYTES {
@@ -74,18 +46,48 @@ fn check_key(limits: &Limits, request: &kv::Request) -> Result<(), Error> {
 }
 
 impl Limits {
-    /// The highest supported [`value_bytes`](Self::value_bytes). A larger value is a snapshot chunk of its own, and all chunks in
-    /// flight to one server must fit into half of a connection's send queue.
+    /// The highest supported [`value_bytes`](Self::value_bytes). Snapshot transfers impose this limit. A large value
+    /// gets its own snapshot chunk, and all in-flight chunks must fit in half of the connection's send queue.
     pub const MAX_VALUE_BYTES: usize = 4 << 20;
 
-    /// The highest supported [`txn_bytes`](Self::txn_bytes). A transaction is one log entry, which is never split across messages, so a
-    /// heartbeat may have to wait for it.
+    /// The highest supported [`txn_bytes`](Self::txn_bytes). A transaction is a single log entry and is never split
+    /// across messages, so a large transaction can delay a heartbeat.
     pub const MAX_TXN_BYTES: usize = 8 << 20;
 
-    /// Checks that a transaction is not too long and not too large.
+    /// Rejects a request that is too large or contains an invalid name.
     ///
     /// # Errors
-    /// Returns the limit that is exceeded, in Consul's words where it has the same limit.
+    /// Returns the error for the first check that fails.
+    pub(crate) fn check_request(&self, request: &Request) -> Result<(), Error> {
+        match request {
+            Request::Snapshot(snapshot::Request::Restore { step: Step::Piece { bytes, .. }, .. })
+                if bytes.len() > PIECE_BYTES =>
+            {
+                let text = format!(
+                    "a chunk of {} bytes exceeds the limit of {PIECE_BYTES} bytes; send smaller chunks",
+                    bytes.len()
+                );
+                Err(Error::MalformedImage(text))
+            }
+            Request::Catalog(
+                catalog::Request::Register(_)
+                | catalog::Request::RegisterKeepingNode(_)
+                | catalog::Request::Deregister(_),
+            ) => check_registration(request),
+            Request::Session(session) => check_registration(request).and_then(|()| check_session(session)),
+            Request::Prepared(query) => check_registration(request).and_then(|()| check_query(query)),
+            Request::Acl(token) => check_token(token),
+            Request::Txn(txn) => self.check_txn(txn),
+            Request::History(request) => request.validate(self.key_bytes),
+            Request::Kv(request) => check_key(self, request),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks a transaction against the limits on its number of operations and its size.
+    ///
+    /// # Errors
+    /// Returns an error for the exceeded limit. The message matches Consul's where Consul has the same limit.
     pub fn check_txn(&self, txn: &txn::Request) -> Result<(), Error> {
         let (count, limit) = (txn.ops.len(), self.txn_ops);
         if count > limit {
@@ -102,7 +104,7 @@ impl Limits {
         if total > self.txn_bytes { Err(Error::TxnTooLarge { limit: self.txn_bytes }) } else { Ok(()) }
     }
 
-    /// Checks an operation on a key, and returns the size of its texts.
+    /// Checks an operation on a key, and returns the total size of its key, value and other strings.
     fn check_kv_op(&self, op: &txn::KvOp) -> Result<usize, Error> {
         let txn::KvOp { verb, key, value, session, .. } = op;
         let (size, limit) = (value.len(), self.value_bytes);

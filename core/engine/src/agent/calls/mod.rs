@@ -2,26 +2,26 @@
 //!
 //! | file | subject |
 //! |---|---|
-//! | `target.rs` | where a request runs: here, on any server, or on the leader |
-//! | `limits.rs` | what is too large, wherever it would run; `limits/rate.rs` has the rate limits |
-//! | `write/` | the last checks before the log, and the command for a write |
-//! | `failover.rs` | prepared queries in other datacenters |
-//! | `shared.rs` | the answer to a long read that others ask for as well |
-//! | `resend.rs` | the policy for servers that do not answer, and what a reply may hold |
-//! | `tokens.rs` | what tokens allow, for an agent that stores none |
-//! | `token_cache.rs` | the bounded map in which `tokens.rs` keeps its answers |
+//! | `target.rs` | where a request runs: on this agent, on any server, or on the leader |
+//! | `limits.rs` | size limits, which are checked before routing; `limits/rate.rs` has the rate limits |
+//! | `write/` | the final checks before a write enters the log, and its conversion to a command |
+//! | `failover.rs` | failover of prepared queries to other datacenters |
+//! | `shared.rs` | sharing the result of an expensive read between identical requests |
+//! | `resend.rs` | the policy for unresponsive servers, and the limits on a reply |
+//! | `tokens.rs` | token resolution on agents that do not store tokens |
+//! | `token_cache.rs` | the bounded map in which `tokens.rs` caches its answers |
 //! | `permissions.rs` | the tokens of waiting calls, which are resolved again when they may have changed |
-//! | `dedup.rs` | the writes of other agents that were seen before |
+//! | `dedup.rs` | deduplication of forwarded writes |
 //! | `activity.rs` | the record of completed operations, for metrics |
 //! | `internal.rs` | calls that the agent itself makes |
 //!
-//! The way of a call from one stage to the next stands in `serving/`, beside this folder.
+//! The code that moves a call from one stage to the next is in the sibling folder `serving/`.
 
 pub(super) mod activity;
 mod dedup;
 pub(super) mod failover;
 pub(super) mod internal;
-pub(super) mod limits;
+mod limits;
 mod permissions;
 pub(super) mod resend;
 pub(super) mod shared;
@@ -57,73 +57,75 @@ use crate::state::store::StoreChange;
 use crate::state::watch::{Interest, StreamWatch, Watches};
 use crate::time::{Deadlines, Instant};
 
-/// The term by which a forwarded call says that its server need not lead.
+/// The placeholder term that marks a forwarded call as not leader-only. Any server may handle such a call.
 pub(super) const ANY_SERVER: Term = Term(0);
 
-/// The receiver of a reply.
+/// The originator of a call. The reply is sent to this caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Caller {
     /// A client of this agent.
     Client(CallId),
     /// This agent itself.
     Internal(InternalCallId),
-    /// Another agent, for a client of its own. The reply goes to the address from which it asked: it need not be a
-    /// member of raft, nor of this datacenter. `knows` is the newest version of the protocol that it reads.
+    /// Another agent that forwarded the call. The reply goes to the call's source address, because the agent may be
+    /// outside the raft configuration or in another datacenter. `knows` is the newest protocol version that the
+    /// forwarding agent can read.
     Peer { peer: PeerId, address: SocketAddr, origin: u64, id: CallId, remote: bool, knows: Protocol },
 }
 
 impl Caller {
-    /// Returns whether it is an agent of this datacenter, which finds the leader itself unless it asks for no term.
+    /// Returns whether the caller is another agent in this datacenter. Such an agent must find the leader itself if its
+    /// call names a term.
     pub(super) const fn is_neighbour(self) -> bool {
         matches!(self, Self::Peer { remote: false, .. })
     }
 
-    /// Returns whether it is another agent, which has drawn for how long a query blocks at most.
+    /// Returns whether the caller is another agent. Such a caller has already chosen the wait time of a blocking query.
     pub(super) const fn is_agent(self) -> bool {
         matches!(self, Self::Peer { .. })
     }
 
-    /// Returns whether it is a server of another datacenter: for it, this one finds the leader. Its calls go no
-    /// further.
+    /// Returns whether the caller is a server in another datacenter. This server finds the leader on behalf of such a
+    /// caller, and never forwards the caller's requests to a third datacenter.
     pub(super) const fn is_remote(self) -> bool {
         matches!(self, Self::Peer { remote: true, .. })
     }
 }
 
-/// The wait that a call is in.
+/// The event that an open call is waiting for.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Stage {
-    /// For a leader to be known.
+    /// Waiting for a leader to be known.
     Held,
-    /// For the reply of another agent.
+    /// Waiting for the reply of another agent.
     Forwarded(Attempt),
-    /// For this position of the log to be applied.
+    /// Waiting for the entry at this log position to be applied.
     Proposed(Position),
-    /// For a quorum to confirm that we lead.
+    /// Waiting for a quorum to confirm that this server is still the leader.
     Confirming(Round),
-    /// For its result to change.
+    /// Waiting for the query's result to change.
     Blocked,
-    /// For its turn, which has this number: each batch evaluates one long read.
+    /// Waiting in the queue of expensive reads, with this sequence number. Each batch evaluates one such read.
     Queued(u64),
-    /// For the store to apply this index.
+    /// Waiting for the store to apply this index.
     CatchingUp(Index),
-    /// For leadership to be transferred to another server.
+    /// Waiting for leadership to be transferred to another server.
     Transferring,
-    /// For the other servers to learn of this one's successor.
+    /// Waiting for the other servers to learn which server has taken over as leader.
     SteppingDown,
-    /// For the user event that it has fired to be delivered to this agent.
+    /// Waiting for gossip to deliver the call's user event back to this agent.
     Firing(Box<Event>),
-    /// For other datacenters to execute its prepared query.
+    /// Waiting for the call's prepared query to be executed in other datacenters.
     FailingOver(Box<Failover>),
-    /// For a machine of this agent to answer.
+    /// Waiting for one of this agent's state machines to answer.
     Pending,
-    /// For a server to resolve the token with this ID.
+    /// Waiting for a server to resolve the token with this ID.
     Authorizing(String),
-    /// For the file that may allow another bootstrap of access control.
+    /// Waiting for the driver to read the ACL bootstrap reset file.
     ReadingReset,
-    /// For the keys of an auth method to be fetched.
+    /// Waiting for the keys of an auth method to be fetched.
     FetchingKeys,
-    /// For the agent to start it again as a read from the leader, because its first answer was too stale.
+    /// Waiting to be restarted as a read from the leader, because the first answer was too stale.
     TooStale,
 }
 
@@ -132,43 +134,59 @@ pub(super) enum Stage {
 pub(super) struct OpenCall {
     pub(super) caller: Caller,
     pub(super) call: Call,
-    /// The filter and the bound on staleness, if the call came as a refined request.
+    /// The filter and the maximum staleness, if the request specified them.
     pub(super) refinement: Option<Box<Refinement>>,
     pub(super) stage: Stage,
     /// The time at which the call arrived.
     pub(super) opened: Instant,
-    /// The end of its wait for a leader.
+    /// The time at which the call stops waiting for a leader.
     pub(super) leader_deadline: Instant,
-    /// The end of a blocking query's wait, drawn once.
+    /// The deadline of a blocking query. It includes jitter and is chosen only once.
     pub(super) block_until: Option<Instant>,
-    /// A hash of the filtered result on which it blocked; `None` if neither a token nor a filter hides anything.
+    /// A hash of the filtered result, taken when the query blocked. It is `None` if neither the token nor a filter
+    /// hides any data.
     pub(super) seen: Option<u64>,
-    /// Whether a blocked call must be evaluated again whatever the store's indexes say: its permissions have changed, or an event or a
-    /// cached answer has arrived.
+    /// Whether a blocked call must be re-evaluated regardless of the store's indexes. Set when its permissions change,
+    /// or when an event or a cached response arrives.
     pub(super) is_outdated: bool,
-    /// The caller's permissions, if the call is about this agent.
+    /// The caller's permissions, if the call concerns this agent's local state.
     pub(super) authority: Option<Authority>,
-    /// The term whose leader a forwarded call is meant for; `None` if it is meant for any server, or was not forwarded.
+    /// The leader's term that a forwarded call is addressed to. It is `None` if the call was not forwarded, or if any
+    /// server may handle it.
     pub(super) asked_in: Option<Term>,
-    /// The index in the reset file, once that was read for this call.
+    /// The index in the ACL reset file, once the file has been read for this call.
     pub(super) reset_index: Option<Index>,
 }
 
 impl OpenCall {
-    /// Returns whether it is a write that may have taken place, or will.
+    /// Returns whether the call is a write that may have taken effect or may still do so.
     pub(super) fn may_have_written(&self) -> bool {
         let has_left = matches!(self.stage, Stage::Forwarded(Attempt { is_inquiry: false, .. }) | Stage::Proposed(_));
         has_left && self.call.request.read_options().is_none()
     }
 }
 
+/// A queued read that has been handed to a background task. The call stays in the queue, and the queue is paused until
+/// the task finishes.
+#[derive(Clone, Copy, Debug)]
+struct Offloaded {
+    ticket: Ticket,
+    /// The call's sequence number in the queue. A restarted call gets a new number.
+    turn: u64,
+    /// The store's visible index, as seen by the task.
+    index: Index,
+    /// Whether the caller's permissions have changed since the task began.
+    has_new_rules: bool,
+}
+
 /// All open calls.
 ///
-/// Invariants: `by_caller` and `open` hold the same calls; `proposed`, `confirming`, `catching_up` and `queued` hold
-/// exactly those that are in these stages; a call is in `watches` if and only if its stage is `Blocked`.
+/// Invariants: `by_caller` and `open` hold the same calls. `proposed`, `confirming`, `catching_up` and `queued` hold
+/// exactly the calls in the corresponding stages. A call is in `watches` if and only if its stage is `Blocked`.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
-    /// The random ID of this run, which tells its forwarded calls from those of a previous one. `origin` in messages.
+    /// A random ID for this run of the agent. It distinguishes newly forwarded calls from calls that were forwarded
+    /// before a restart. Messages carry this ID as `origin`.
     pub(super) run_id: u64,
     pub(super) internal: InternalCalls,
     pub(super) seen: Deduplication,
@@ -177,21 +195,23 @@ pub(super) struct Calls {
     pub(super) activity: Activity,
     rates: limits::rate::Buckets,
     last: Ticket,
-    open: BTreeMap<Ticket, OpenCall>,
+    /// The open calls by ticket. They are boxed, because the map moves its values on most insertions and removals.
+    open: BTreeMap<Ticket, Box<OpenCall>>,
     by_caller: BTreeMap<Caller, Ticket>,
     proposed: BTreeMap<(Index, Term), Ticket>,
     confirming: BTreeMap<(Round, Ticket), ()>,
     catching_up: BTreeMap<(Index, Ticket), ()>,
     queued: BTreeMap<(u64, Ticket), ()>,
-    /// The number of the last turn that was given.
-    last_turn: u64,
+    /// The last sequence number assigned to a queued read.
+    last_queue_number: u64,
+    offloaded: Option<Offloaded>,
     deadlines: Deadlines<Ticket>,
     watches: Watches,
-    /// Blocked calls whose result may have changed since their last evaluation.
+    /// The blocked calls whose result may have changed since their last evaluation.
     woken: BTreeSet<Ticket>,
-    /// The cursor into `woken`, which is served round robin.
+    /// The cursor into `woken`. Woken calls are served in round-robin order.
     last_woken: Ticket,
-    /// Replies of this batch, to leave after the view is published.
+    /// The replies of this batch, which are sent after the view is published.
     replies: Vec<(Caller, Reply)>,
 }
 
@@ -200,12 +220,12 @@ impl Calls {
         Self { run_id, ..Self::default() }
     }
 
-    /// Returns how many calls are blocked, or were and wait for their turn.
+    /// Returns the number of calls that are blocked or queued for evaluation.
     pub(super) fn blocked_len(&self) -> usize {
         self.watches.len() + self.queued.len()
     }
 
-    /// Returns how many calls are open that are not blocked.
+    /// Returns the number of open calls that are neither blocked nor queued.
     pub(super) fn busy_len(&self) -> usize {
         self.open.len() - self.blocked_len()
     }
@@ -236,16 +256,16 @@ impl Calls {
             asked_in,
             reset_index: None,
         };
-        self.open.insert(ticket, open);
+        self.open.insert(ticket, Box::new(open));
         ticket
     }
 
     pub(super) fn get(&self, ticket: Ticket) -> Option<&OpenCall> {
-        self.open.get(&ticket)
+        self.open.get(&ticket).map(Box::as_ref)
     }
 
     pub(super) fn get_mut(&mut self, ticket: Ticket) -> Option<&mut OpenCall> {
-        self.open.get_mut(&ticket)
+        self.open.get_mut(&ticket).map(Box::as_mut)
     }
 
     /// Records a step of a call for the metrics.
@@ -259,7 +279,7 @@ impl Calls {
         self.by_caller.get(caller).copied()
     }
 
-    /// Moves a call to another stage, due at `deadline` at the latest.
+    /// Moves a call to another stage and sets or clears its deadline.
     pub(super) fn enter(&mut self, ticket: Ticket, stage: Stage, deadline: Option<Instant>) {
         let Some(open) = self.open.get_mut(&ticket) else { return };
         let left = std::mem::replace(&mut open.stage, stage);
@@ -272,8 +292,9 @@ impl Calls {
         }
     }
 
-    /// Adds a call to the index of its stage, or removes it.
-    fn list(&mut self, ticket: Ticket, stage: &Stage, is_there: bool) {
+    /// Adds a call to the lookup table for its stage. If `is_present` is false, removes the call from that table
+    /// instead.
+    fn list(&mut self, ticket: Ticket, stage: &Stage, is_present: bool) {
         fn set<K: Ord, V>(list: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
             match value {
                 Some(value) => drop(list.insert(key, value)),
@@ -281,21 +302,23 @@ impl Calls {
             }
         }
         match stage {
-            Stage::Proposed(at) => set(&mut self.proposed, (at.index, at.term), is_there.then_some(ticket)),
-            Stage::Confirming(round) => set(&mut self.confirming, (*round, ticket), is_there.then_some(())),
-            Stage::CatchingUp(index) => set(&mut self.catching_up, (*index, ticket), is_there.then_some(())),
-            Stage::Queued(turn) => set(&mut self.queued, (*turn, ticket), is_there.then_some(())),
+            Stage::Proposed(at) => set(&mut self.proposed, (at.index, at.term), is_present.then_some(ticket)),
+            Stage::Confirming(round) => set(&mut self.confirming, (*round, ticket), is_present.then_some(())),
+            Stage::CatchingUp(index) => set(&mut self.catching_up, (*index, ticket), is_present.then_some(())),
+            Stage::Queued(turn) => set(&mut self.queued, (*turn, ticket), is_present.then_some(())),
             _ => {}
         }
     }
 
-    /// Holds a call that cannot go on, until `retry_at` or the end of its wait for a leader.
+    /// Holds a call that cannot proceed. The call waits until `retry_at` or until its `leader_deadline`, whichever is
+    /// earlier.
     pub(super) fn hold(&mut self, ticket: Ticket, retry_at: Instant) {
         let deadline = self.get(ticket).map(|open| open.leader_deadline.min(retry_at));
         self.enter(ticket, Stage::Held, deadline);
     }
 
-    /// Answers a call that a machine has served, or has it wait for the machine.
+    /// Handles a state machine's result for a call. Either answers the call, or makes it wait for the state machine's
+    /// reply.
     pub(super) fn handle_served(&mut self, ticket: Ticket, served: Served) {
         match served {
             Served::Now(reply) => self.reply(ticket, reply),
@@ -303,20 +326,20 @@ impl Calls {
         }
     }
 
-    /// Returns a forwarded call with its attempt; `None` if the call is closed or in another stage.
+    /// Returns a forwarded call and its attempt, or `None` if the call is closed or in another stage.
     pub(super) fn forwarded(&self, ticket: Ticket) -> Option<(&OpenCall, Attempt)> {
         let open = self.get(ticket)?;
         if let Stage::Forwarded(attempt) = open.stage { Some((open, attempt)) } else { None }
     }
 
-    /// Sets when a call is due, if it was not due at all.
+    /// Sets a call's deadline if it has none.
     pub(super) fn limit_deadline(&mut self, ticket: Ticket, at: Instant) {
         if self.deadlines.get(&ticket).is_none() {
             self.deadlines.set(ticket, at);
         }
     }
 
-    /// Blocks a call until its result may have changed, and until `until` at most.
+    /// Blocks a call until its result may have changed or `until` is reached.
     pub(super) fn block(&mut self, ticket: Ticket, interest: Option<Interest>, until: Instant, seen: Option<u64>) {
         if let Some(open) = self.open.get_mut(&ticket) {
             (open.seen, open.is_outdated) = (seen, false);
@@ -328,7 +351,7 @@ impl Calls {
         }
     }
 
-    /// Adds the watch of a blocked read of a change stream.
+    /// Registers the watch for a blocked change stream read.
     pub(super) fn watch_stream(&mut self, ticket: Ticket, watch: StreamWatch) {
         self.watches.add_stream(ticket, watch);
     }
@@ -341,7 +364,7 @@ impl Calls {
     /// Checks whether another call may block.
     ///
     /// # Errors
-    /// If `limit` calls do.
+    /// Fails if `limit` calls are already blocked.
     pub(super) fn check_blocked(&self, limit: usize) -> Result<(), Error> {
         if self.blocked_len() < limit {
             return Ok(());
@@ -349,7 +372,7 @@ impl Calls {
         Err(Error::Busy { what: Busy::BlockedQueries, limit: limit as u64 })
     }
 
-    /// Returns one of the blocked calls.
+    /// Returns a randomly chosen blocked call.
     pub(super) fn any_blocked(&self, rng: &mut Rng) -> Option<Ticket> {
         let blocked = self.in_stage(|open| open.stage == Stage::Blocked);
         let chosen = rng.below(blocked.len().max(1) as u64);
@@ -361,26 +384,34 @@ impl Calls {
         self.watches.remove(ticket);
     }
 
-    /// Wakes the blocked calls that a change may concern. They are evaluated when the batch closes.
+    /// Wakes the blocked calls that a change may affect. They are evaluated when the batch closes.
     pub(super) fn wake(&mut self, change: &StoreChange) {
         self.watches.touched(change, &mut self.woken);
         self.permissions.note_change(change);
     }
 
-    /// Wakes a call for a reason that the store's indexes do not show.
+    /// Wakes a call and forces it to be re-evaluated, even if the store's indexes have not changed.
     pub(super) fn wake_outdated(&mut self, ticket: Ticket) {
         if let Some(open) = self.open.get_mut(&ticket) {
             open.is_outdated = true;
             self.woken.insert(ticket);
         }
+        if let Some(offloaded) = self.offloaded.as_mut().filter(|offloaded| offloaded.ticket == ticket) {
+            offloaded.has_new_rules = true;
+        }
     }
 
-    /// Wakes the blocked calls about this agent.
+    /// Wakes one blocked call, whose result may have changed.
+    pub(super) fn wake_one(&mut self, ticket: Ticket) {
+        self.woken.insert(ticket);
+    }
+
+    /// Wakes the blocked calls that watch this agent's local state.
     pub(super) fn wake_local(&mut self) {
         self.woken.extend(self.watches.local());
     }
 
-    /// Takes out the next call that was woken.
+    /// Removes and returns the next woken call.
     pub(super) fn pop_woken(&mut self) -> Option<Ticket> {
         let after = self.woken.range((Bound::Excluded(self.last_woken), Bound::Unbounded)).next();
         let next = after.or_else(|| self.woken.first()).copied()?;
@@ -389,44 +420,78 @@ impl Calls {
         Some(next)
     }
 
-    /// Queues a long read.
+    /// Queues an expensive read.
     pub(super) fn queue(&mut self, ticket: Ticket) {
-        self.last_turn += 1;
-        self.enter(ticket, Stage::Queued(self.last_turn), None);
+        self.last_queue_number += 1;
+        self.enter(ticket, Stage::Queued(self.last_queue_number), None);
     }
 
-    /// Returns whether another read waits for its turn beside the one that has it.
+    /// Returns whether any read is queued behind the current one.
     pub(super) fn has_others_queued(&self) -> bool {
         self.queued.len() > 1
     }
 
-    /// Returns whether more calls are woken, and no long read waits for its turn.
+    /// Returns whether woken calls remain and no expensive read is queued.
     pub(super) fn has_only_woken(&self) -> bool {
         !self.woken.is_empty() && self.queued.is_empty()
     }
 
-    /// Returns the next of the reads that take long.
+    /// Returns whether any long read is queued.
+    pub(super) fn has_queued(&self) -> bool {
+        !self.queued.is_empty()
+    }
+
+    /// Returns the next queued read, or `None` while a background task is evaluating one.
     pub(super) fn next_queued(&self) -> Option<Ticket> {
-        self.queued.first_key_value().map(|((_, ticket), ())| *ticket)
+        self.queued.first_key_value().filter(|_| self.offloaded.is_none()).map(|((_, ticket), ())| *ticket)
     }
 
-    /// Returns whether woken or queued calls are left for another batch.
+    /// Records that a background task is evaluating the first queued read. `index` is the store's visible index, as
+    /// seen by the task.
+    pub(super) fn begin_offloaded(&mut self, ticket: Ticket, index: Index) {
+        let Some(&Stage::Queued(turn)) = self.get(ticket).map(|open| &open.stage) else {
+            unreachable!("only a queued read is offloaded");
+        };
+        let former = self.offloaded.replace(Offloaded { ticket, turn, index, has_new_rules: false });
+        assert!(former.is_none(), "no read has its turn while another one is offloaded");
+    }
+
+    /// Returns whether a call is waiting for the outcome of the background task.
+    pub(super) fn is_offloaded(&self, ticket: Ticket) -> bool {
+        self.offloaded.is_some_and(|offloaded| {
+            let has_same_turn = self.get(ticket).is_some_and(|open| open.stage == Stage::Queued(offloaded.turn));
+            offloaded.ticket == ticket && has_same_turn && !offloaded.has_new_rules
+        })
+    }
+
+    /// Resumes the queue after the background task has finished. Returns the waiting call, and the store index at which
+    /// the task read the data.
+    ///
+    /// Returns `None` if the call was closed or restarted, or if its permissions have changed. In the last case, the
+    /// call is still the first in the queue and is evaluated again.
+    pub(super) fn finish_offloaded(&mut self) -> Option<(Ticket, Index)> {
+        let waiting = self.offloaded.filter(|offloaded| self.is_offloaded(offloaded.ticket));
+        self.offloaded = None;
+        waiting.map(|offloaded| (offloaded.ticket, offloaded.index))
+    }
+
+    /// Returns whether woken or queued calls remain for another batch.
     pub(super) fn has_more(&self) -> bool {
-        !self.woken.is_empty() || !self.queued.is_empty()
+        !self.woken.is_empty() || self.has_queued() && self.offloaded.is_none()
     }
 
-    /// Returns whether a write is under way whose caller waits to hear of it.
+    /// Returns whether any caller is waiting for an in-flight write.
     pub(super) fn awaits_writes(&self) -> bool {
-        self.open.values().any(OpenCall::may_have_written)
+        self.open.values().any(|open| open.may_have_written())
     }
 
-    /// Returns the blocked calls about this agent.
+    /// Returns the blocked calls that watch this agent's local state.
     pub(super) fn blocked_locally(&self) -> impl Iterator<Item = Ticket> {
         self.watches.local()
     }
 
     /// Closes a call without a reply.
-    pub(super) fn close(&mut self, ticket: Ticket) -> Option<OpenCall> {
+    pub(super) fn close(&mut self, ticket: Ticket) -> Option<Box<OpenCall>> {
         self.watches.remove(ticket);
         self.permissions.remove(ticket);
         let open = self.open.remove(&ticket)?;
@@ -436,8 +501,9 @@ impl Calls {
         Some(open)
     }
 
-    /// Answers a call and closes it. A reply about this agent is filtered by the caller's permissions, and any reply by the caller's filter.
-    /// If the reply is too stale for the caller, the call stays open and goes to the leader instead.
+    /// Answers a call and closes it. The caller's filter is applied to every reply. A reply about this agent's local
+    /// state is also filtered by the caller's permissions. If the reply is too stale for the caller, the call stays
+    /// open and is sent to the leader instead.
     pub(super) fn reply(&mut self, ticket: Ticket, mut reply: Reply) {
         if self.refetch_if_too_stale(ticket, &mut reply) {
             return;
@@ -457,7 +523,8 @@ impl Calls {
         }
     }
 
-    /// Turns a call into a read from the leader if its reply exceeds `?max_stale`. Returns whether it did.
+    /// If the reply is older than `?max_stale` allows, converts the call into a read from the leader. Returns whether
+    /// the call was converted.
     fn refetch_if_too_stale(&mut self, ticket: Ticket, reply: &mut Reply) -> bool {
         let Some(open) = self.open.get_mut(&ticket) else { return false };
         let Some(refinement) = open.refinement.as_mut().filter(|it| it.is_too_stale(reply)) else { return false };
@@ -475,7 +542,7 @@ impl Calls {
         self.replies.push((caller, reply));
     }
 
-    /// Takes out the replies of this batch.
+    /// Removes and returns the replies of this batch.
     pub(super) fn take_replies(&mut self) -> Vec<(Caller, Reply)> {
         std::mem::take(&mut self.replies)
     }
@@ -489,34 +556,34 @@ impl Calls {
         }
     }
 
-    /// Takes out a call whose deadline has come.
+    /// Returns a call whose deadline has passed, and clears that deadline.
     pub(super) fn pop_due(&mut self, now: Instant) -> Option<Ticket> {
         self.deadlines.pop_due(now)
     }
 
-    /// Returns the proposals for this index, by the terms in which they were made.
+    /// Returns the calls that proposed an entry at this index, each with the term of its proposal.
     pub(super) fn proposed_at(&self, index: Index) -> Vec<(Term, Ticket)> {
         let range = (index, Term(0))..=(index, Term(u64::MAX));
         self.proposed.range(range).map(|((_, term), ticket)| (*term, *ticket)).collect()
     }
 
-    /// Returns the proposals for this index and all before it.
+    /// Returns the calls that proposed an entry at or before this index.
     pub(super) fn proposed_up_to(&self, index: Index) -> Vec<Ticket> {
         self.proposed.range(..=(index, Term(u64::MAX))).map(|(_, ticket)| *ticket).collect()
     }
 
-    /// Returns the calls that wait for our store to get to this index or one before it.
+    /// Returns the calls that are waiting for the store to apply this index or an earlier one.
     pub(super) fn caught_up_by(&self, index: Index) -> Vec<Ticket> {
         self.catching_up.range(..=(index, Ticket(u64::MAX))).map(|((_, ticket), ())| *ticket).collect()
     }
 
-    /// Returns the calls that a confirmation of this round lets go on.
+    /// Returns the calls that can proceed once this round is confirmed.
     pub(super) fn confirmed_by(&self, round: Round) -> Vec<Ticket> {
         let end = (round, Ticket(u64::MAX));
         self.confirming.range(..=end).map(|((_, ticket), ())| *ticket).collect()
     }
 
-    /// Returns calls whose stage is as `wanted`, in the order in which they came.
+    /// Returns the calls for which `wanted` returns true, in order of arrival.
     pub(super) fn in_stage(&self, wanted: impl Fn(&OpenCall) -> bool) -> Vec<Ticket> {
         self.open.iter().filter(|(_, open)| wanted(open)).map(|(ticket, _)| *ticket).collect()
     }

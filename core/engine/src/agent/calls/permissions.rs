@@ -1,7 +1,8 @@
-//! The tokens of waiting calls, so that a change of a token reaches the calls that were authorized before it.
+//! Tracks the tokens of waiting calls. This lets a token change affect calls that are already authorized.
 //!
-//! Calls are grouped by token. The agent resolves each token again when the store reports a change of it, and on a timer where the store
-//! cannot: on agents that only cache tokens, and for tokens that expire. The cost therefore grows with the number of tokens, not of calls.
+//! Calls are grouped by token, so the cost grows with the number of tokens, not the number of calls. The agent resolves
+//! a token again when the store reports a change to that token. The store cannot report a token's expiry, and reports
+//! nothing on agents that only cache tokens. In those two cases the agent uses a timer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,7 @@ use crate::state::store::acl::TokenTopic;
 use crate::state::store::{StoreChange, Topic};
 use crate::time::{Deadlines, Instant};
 
-/// The waiting calls by the secrets of their tokens. Invariant: no group is empty.
+/// The waiting calls, grouped by token secret. No group is ever empty.
 #[derive(Debug, Default)]
 pub(crate) struct PermissionWatches {
     groups: BTreeMap<String, Group>,
@@ -25,7 +26,7 @@ struct Group {
     /// The result of the last resolution.
     authority: Result<Authority, Error>,
     tickets: BTreeSet<Ticket>,
-    /// Whether the servers were asked about the token and have not answered.
+    /// Whether a request to resolve the token is pending.
     is_resolving: bool,
 }
 
@@ -58,7 +59,7 @@ impl PermissionWatches {
         self.groups.contains_key(secret)
     }
 
-    /// Schedules a recheck of the tokens that a change of the store may concern.
+    /// Schedules a recheck of every token that this store change may affect.
     pub(super) fn note_change(&mut self, change: &StoreChange) {
         match change {
             StoreChange::Topic(Topic::Tokens(TokenTopic::One(secret))) if self.groups.contains_key(secret) => {
@@ -74,7 +75,7 @@ impl PermissionWatches {
         self.groups.keys().for_each(|secret| self.due.set(secret.clone(), Instant::ZERO));
     }
 
-    /// Takes out a token whose recheck is due.
+    /// Returns a token whose recheck is due, and clears its timer.
     pub(crate) fn pop_due(&mut self, now: Instant) -> Option<String> {
         self.due.pop_due(now)
     }
@@ -83,14 +84,16 @@ impl PermissionWatches {
         self.due.next()
     }
 
-    /// Records that the servers are being asked about a token, until `give_up`. Returns false if they were asked before.
+    /// Records that a token is being resolved, with a timeout at `give_up`. Returns `false` if it was already being
+    /// resolved.
     pub(crate) fn begin_resolving(&mut self, secret: &str, give_up: Instant) -> bool {
         let Some(group) = self.groups.get_mut(secret) else { return false };
         self.due.set(secret.to_owned(), give_up);
         !std::mem::replace(&mut group.is_resolving, true)
     }
 
-    /// Records what a token allows now, and the time of its next recheck. Returns the token's calls if its permissions have changed.
+    /// Records a token's current permissions and the time of its next recheck. If the permissions have changed, returns
+    /// the calls that use the token.
     pub(crate) fn update(
         &mut self,
         secret: &str,

@@ -1,81 +1,84 @@
-//! The policy for servers that do not answer a forwarded call, and the limits of a reply.
+//! The resend policy, which applies when a server does not answer a forwarded call. This module also adapts replies to
+//! the size limit and to the caller's protocol version.
 //!
-//! A client agent chooses among the servers of its datacenter, and a server among those of another one. Both follow
-//! [`Silence::remedy`].
+//! A client agent chooses among the servers of its datacenter, and a server chooses among the servers of a remote
+//! datacenter. Both use [`Silence::remedy`].
 
 use std::net::SocketAddr;
 
-use crate::api::{Error, Reply, Response};
+use crate::api::{Error, Reply};
 use crate::error::{Busy, CommitFailure};
 use crate::id::{PeerId, Term};
-use crate::peers::layout;
-use crate::peers::wire;
+use crate::peers::{layout, reply_size};
 use crate::protocol::Protocol;
 use crate::time::{Duration, Instant};
 
-/// The first timeout of a forwarded call. It doubles with each resend.
+/// The initial timeout of a forwarded call. The timeout doubles with each resend.
 pub(crate) const RESEND_AFTER: Duration = Duration::from_millis(500);
 
-/// The first timeout for a server of another datacenter, which may be half a second away.
+/// The initial timeout for a server in another datacenter, where the latency may be half a second.
 pub(crate) const RESEND_REMOTE_AFTER: Duration = Duration::from_secs(2);
 
-/// The longest timeout. It bounds how late a blocked query wakes after a partition has healed.
+/// The maximum resend timeout. After a partition heals, it bounds the time that a blocked query needs to wake up.
 pub(crate) const LONGEST_RESEND: Duration = Duration::from_secs(4);
 
-/// An attempt to have one server carry out a call.
+/// An attempt to forward a call to one server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Attempt {
     pub(crate) to: PeerId,
-    /// The term that the server is taken to lead; `None` if any server will do.
+    /// The term in which the server is assumed to lead. This is `None` if any server can handle the call.
     pub(crate) term: Option<Term>,
     /// The time at which the call fails.
     pub(crate) give_up: Instant,
     /// The current timeout.
     pub(crate) resend: Duration,
-    /// Whether the message names no [run](crate::rpc::Forward::run) of the server, which therefore only tells its run.
+    /// Whether the message only asks for the server's [run ID](crate::rpc::Forward::run). Such a message carries no run
+    /// ID, and the server replies with its run ID without executing the call.
     pub(crate) is_inquiry: bool,
-    /// The run that the message names; 0 if it names none.
+    /// The server's run ID as sent in the message, or 0 if the message has none.
     pub(crate) run: u64,
-    /// The address to which the message went; `None` if several copies were sent.
+    /// The message's destination address, or `None` if the message was sent to several addresses.
     pub(crate) address: Option<SocketAddr>,
 }
 
-/// The facts about a forwarded call whose timeout has passed.
+/// The facts that determine how to react when a forwarded call times out.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Silence {
-    /// The call was meant for the leader, and for no other server.
+    /// Whether only the leader can handle the call.
     pub(crate) is_for_leader: bool,
-    /// The server has sent something else during the timeout.
+    /// Whether the server has sent any other message during the timeout.
     pub(crate) was_heard: bool,
-    /// This is the attempt's first timeout, so the server was not probed yet.
+    /// Whether this is the attempt's first timeout. If so, the server has not been probed yet.
     pub(crate) is_first: bool,
-    /// A healthy server takes long, too: the call blocks, or the server waits for others.
+    /// Whether a slow reply is expected even from a healthy server. This is the case for a blocking query, or if the
+    /// server must wait for other agents.
     pub(crate) is_slow: bool,
-    /// Sending the call again does no harm.
+    /// Whether the call is safe to send again.
     pub(crate) may_repeat: bool,
-    /// The call is for another datacenter, none of whose servers was heard for as long as calls wait for a leader.
+    /// Whether the call is for a remote datacenter that has gone silent. Silent means that none of its servers has sent
+    /// a message recently. The threshold equals the timeout for finding a leader.
     pub(crate) is_datacenter_silent: bool,
 }
 
 /// The reaction to a [`Silence`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Remedy {
-    /// Doubles the timeout, and sends the call again if it may be repeated.
+    /// Doubles the timeout, and resends the call if that is safe.
     Wait,
-    /// Waits, and asks the server for a sign of life.
+    /// Keeps waiting, and probes whether the server is alive.
     Probe,
-    /// Waits, as the call may have taken effect. Later calls go to other servers.
+    /// Keeps waiting, because the call may have taken effect. Later calls go to other servers.
     Deprioritize,
     /// Sends this call and later ones to the next server.
     Switch,
-    /// Asks the servers who leads.
+    /// Asks the servers which one is the leader.
     SuspectLeader,
-    /// Fails the call, as the datacenter cannot be reached.
+    /// Fails the call because the datacenter is unreachable.
     Fail,
 }
 
 impl Silence {
-    /// Returns what to do about the silence.
+    /// Returns the action to take after the timeout.
     pub(crate) const fn remedy(self) -> Remedy {
         match self {
             Self { was_heard: true, is_for_leader: true, .. } | Self { was_heard: true, is_slow: false, .. } => {
@@ -90,33 +93,10 @@ impl Silence {
     }
 }
 
-/// Returns the reply, or an error in its place if no message could hold it, or the agent that asked does not know it:
-/// it reads this version.
+/// Adapts a reply for a caller that supports protocol version `reads`. An oversized reply is replaced with an error. An
+/// error that the caller cannot decode is replaced with an older kind of error.
 pub(crate) fn fit(reply: Reply, reads: Protocol) -> Reply {
-    /// The largest size of an entry apart from its key and value.
-    const OVERHEAD: usize = 96;
-    let size: usize = match &reply {
-        Ok(Response::KvEntries(read)) => {
-            read.value.iter().map(|entry| entry.key.len() + entry.value.len() + OVERHEAD).sum()
-        }
-        Ok(Response::KvKeys(read)) => read.value.iter().map(|key| key.len() + OVERHEAD).sum(),
-        Ok(
-            Response::Nodes(_)
-            | Response::ServiceNames(_)
-            | Response::Instances(_)
-            | Response::NodeServices(_)
-            | Response::Checks(_)
-            | Response::HealthOf(_)
-            | Response::NodeCoordinates(_)
-            | Response::Sessions(_)
-            | Response::Txn(_)
-            | Response::Queries(_)
-            | Response::Tokens(_)
-            | Response::AclRecords(_)
-            | Response::Executed(_)
-            | Response::Changes(_)
-            | Response::Collected(_),
-        ) => wire::size(&reply),
+    match &reply {
         Err(Error::Lacks { .. }) if reads < Protocol::V9 => return Err(Error::PermissionDenied),
         Err(Error::CannotCommit { cause, is_in_log }) if reads < Protocol::V10 => {
             return Err(match cause {
@@ -125,16 +105,16 @@ pub(crate) fn fit(reply: Reply, reads: Protocol) -> Reply {
                 CommitFailure::Stalled(_) => Error::NoLeader,
             });
         }
-        // Older agents retry after these errors, and give them the same status.
+        // Substitute an error that older agents know. They retry after it too, and map it to the same HTTP status.
         Err(Error::Busy { what: what @ (Busy::ServerRate | Busy::LeaderRate), limit }) if reads < Protocol::V10 => {
             let what = if *what == Busy::LeaderRate { Busy::UncommittedBytes } else { Busy::OpenCalls };
             return Err(Error::Busy { what, limit: *limit });
         }
         // Every version can decode this error, which is plain text.
         Err(error) if layout::needed(error) > reads => return Err(Error::BadQuery(error.to_string())),
-        Ok(_) | Err(_) => 0,
-    };
-    if size + OVERHEAD > wire::MAX_BODY_BYTES { Err(Error::AnswerTooLarge { size }) } else { reply }
+        Ok(_) | Err(_) => {}
+    }
+    reply_size::check(&reply).and(reply)
 }
 
 #[cfg(test)]
@@ -142,8 +122,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::api::{Read, ReadMeta, kv};
+    use crate::api::{Read, ReadMeta, Response, kv};
     use crate::id::Index;
+    use crate::peers::wire;
 
     #[test]
     fn slow_call_switches_servers_only_after_an_unanswered_probe() {
@@ -166,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_no_message_can_hold_is_an_error_and_not_silence() {
+    fn oversized_reply_becomes_an_error() {
         let entry = Arc::new(kv::Entry {
             key: "big".into(),
             value: vec![7; 512 << 10].into(),

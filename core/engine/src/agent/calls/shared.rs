@@ -1,71 +1,121 @@
-//! The answer to a long read or a list of entries, for others that ask for the same.
+//! Shares the result of an expensive read, such as a list, between identical requests.
 //!
-//! Clients that block on one list wake together. The first one reads the list, and the others share its result
-//! until the list changes.
+//! Clients that block on the same list wake together. The list is read from the store for the first client, and the
+//! other clients share that result until the list changes.
 
-use crate::api::{ReadOptions, Request, kv};
-use crate::id::Index;
+use std::sync::Arc;
+
+use crate::api::{ReadOptions, Request, Response, kv};
+use crate::state::background::reuse;
 use crate::state::store::{QueryResult, Store, StoreChange, StoreQuery};
 
-/// The last such answer, as long as it holds.
+/// The most recent shared result and its request. Both are kept until the result becomes invalid.
 #[derive(Debug, Default)]
-pub(in crate::agent) struct SharedResult(Option<(Request, QueryResult)>);
+pub(in crate::agent) struct SharedResult {
+    kept: Option<(Request, Arc<QueryResult>)>,
+    /// The request that a background task is evaluating. This field is cleared when a change may affect the result.
+    pending: Option<Request>,
+    /// Large results that are no longer needed. A background task should free them.
+    obsolete: Vec<Arc<QueryResult>>,
+}
 
 impl SharedResult {
-    /// Returns the kept result if it answers this request. Otherwise reads the store, and keeps the result if
-    /// `others_wait`.
+    /// Returns the shared result if it matches this request. Otherwise reads the store, and keeps the new result if
+    /// `others_wait` is set.
     pub(in crate::agent) fn read(
         &mut self,
         store: &Store,
         request: &Request,
         others_wait: bool,
     ) -> Option<QueryResult> {
-        self.of(store, request).or_else(|| {
-            let result = store.read(StoreQuery::of(request)?)?;
-            if others_wait {
-                self.0 = Some((without_read_options(request), result.clone()));
-            }
-            Some(result)
-        })
+        if let Some(kept) = self.of(request) {
+            return Some(reuse(kept, store, request));
+        }
+        let result = store.read(StoreQuery::of(request)?)?;
+        if others_wait {
+            self.keep(without_read_options(request), Arc::new(result.clone()));
+        }
+        Some(result)
     }
 
-    /// Returns the answer to a request, if somebody has asked for the same.
-    fn of(&self, store: &Store, request: &Request) -> Option<QueryResult> {
-        let (list, answer) = self.0.as_ref()?;
-        if *list != without_read_options(request) {
-            return None;
-        }
-        let mut answer = answer.clone();
-        if answer.is_empty() && matches!(request, Request::Kv(_)) {
-            // It has the index of the last change of any key, which must not go back.
-            answer.index = answer.index.max(store.kv_changed()).max(Index(1));
-        }
-        Some(answer)
+    /// Records that a background task is about to evaluate a request. Returns the shared result if it matches the
+    /// request.
+    pub(in crate::agent) fn begin_read(&mut self, request: &Request) -> Option<Arc<QueryResult>> {
+        self.pending = Some(without_read_options(request));
+        self.of(request).cloned()
     }
 
-    /// Forgets the answer if this change concerns it.
+    /// Stores the background task's result for sharing, unless a change may have affected it. Returns whether the
+    /// result is still current.
+    pub(in crate::agent) fn finish_read(&mut self, result: Option<Arc<QueryResult>>) -> bool {
+        let is_current = self.pending.is_some();
+        match (self.pending.take(), result) {
+            (Some(request), Some(result)) => self.keep(request, result),
+            (None, Some(result)) => self.retire(result),
+            (_, None) => {}
+        }
+        is_current
+    }
+
+    /// Returns the shared result if it was computed for the same request.
+    fn of(&self, request: &Request) -> Option<&Arc<QueryResult>> {
+        let (list, answer) = self.kept.as_ref()?;
+        (*list == without_read_options(request)).then_some(answer)
+    }
+
+    fn keep(&mut self, request: Request, result: Arc<QueryResult>) {
+        // A transaction can read any key and any record, which `concerns` does not track.
+        if let Request::Txn(_) = request {
+            self.retire(result);
+        } else if let Some((_, former)) = self.kept.replace((request, result)) {
+            self.retire(former);
+        }
+    }
+
+    fn retire(&mut self, result: Arc<QueryResult>) {
+        if result.reply.as_ref().is_ok_and(Response::is_long) {
+            self.obsolete.push(result);
+        }
+    }
+
+    /// Drops the shared result if this change may affect it.
     pub(in crate::agent) fn note_change(&mut self, change: &StoreChange) {
-        let prefix = match &self.0 {
-            Some((Request::Kv(kv::Request::List { prefix, .. } | kv::Request::Keys { prefix, .. }), _)) => Some(prefix),
-            Some((Request::Kv(kv::Request::Page { page, .. }), _)) => Some(&page.prefix),
-            Some(_) => None,
-            None => return,
-        };
-        let is_concerned = match (change, prefix) {
-            (StoreChange::Key(key), Some(prefix)) => key.starts_with(prefix),
-            (StoreChange::Tree(tree), Some(prefix)) => tree.starts_with(prefix) || prefix.starts_with(tree),
-            (StoreChange::Key(_) | StoreChange::Tree(_), None) | (StoreChange::Topic(_), Some(_)) => false,
-            // Other rows than those of its topic may be in it, such as a node whose modify index has moved.
-            (StoreChange::Topic(_), None) | (StoreChange::Everything, _) => true,
-        };
-        if is_concerned {
-            self.forget();
+        if self.pending.as_ref().is_some_and(|request| concerns(change, request)) {
+            self.pending = None;
+        }
+        if let Some((_, result)) = self.kept.take_if(|(request, _)| concerns(change, request)) {
+            self.retire(result);
         }
     }
 
-    /// Forgets the answer.
+    /// Drops the shared result.
     pub(in crate::agent) fn forget(&mut self) {
-        self.0 = None;
+        self.pending = None;
+        if let Some((_, result)) = self.kept.take() {
+            self.retire(result);
+        }
+    }
+
+    /// Removes and returns a large result that is no longer needed, so that the caller can free it in the background.
+    pub(in crate::agent) fn pop_obsolete(&mut self) -> Option<Arc<QueryResult>> {
+        self.obsolete.pop()
+    }
+}
+
+/// Returns whether a change may alter the result of a request.
+fn concerns(change: &StoreChange, request: &Request) -> bool {
+    let prefix = match request {
+        Request::Kv(kv::Request::List { prefix, .. } | kv::Request::Keys { prefix, .. }) => Some(prefix),
+        Request::Kv(kv::Request::Page { page, .. }) => Some(&page.prefix),
+        _ => None,
+    };
+    match (change, prefix) {
+        (StoreChange::Key(key), Some(prefix)) => key.starts_with(prefix),
+        (StoreChange::Tree(tree), Some(prefix)) => tree.starts_with(prefix) || prefix.starts_with(tree),
+        (StoreChange::Key(_) | StoreChange::Tree(_), None) | (StoreChange::Topic(_), Some(_)) => false,
+        // A change to any topic counts, because the result may include rows from other topics. For example, it may
+        // include a node whose modify index has changed.
+        (StoreChange::Topic(_), None) | (StoreChange::Everything, _) => true,
     }
 }
 

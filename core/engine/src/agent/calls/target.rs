@@ -1,4 +1,4 @@
-//! Where a request runs.
+//! Decides which agent must handle a request.
 
 use crate::api::{Consistency, Kind, Request};
 use crate::config::Config;
@@ -6,16 +6,16 @@ use crate::config::Config;
 /// The agent on which a request runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
-    /// On the agent that was asked, from what it knows.
+    /// The agent that received the request, using its local state.
     Here,
-    /// On any server of the datacenter.
+    /// Any server of the datacenter.
     AnyServer,
-    /// On the leader.
+    /// The leader.
     Leader,
 }
 
 impl Target {
-    /// Returns where a request runs that an agent with this configuration has received.
+    /// Returns the target of a request that an agent with this configuration has received.
     pub(crate) fn of(config: &Config, request: &Request) -> Self {
         match request.kind() {
             Kind::Fire if !config.server && config.acl.is_on() => Self::AnyServer,

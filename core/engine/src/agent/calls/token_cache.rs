@@ -1,13 +1,13 @@
-//! A map from token secrets to values that is bounded by entries and by bytes.
+//! A map keyed by token secret, bounded by both entry count and total size. `tokens.rs` uses it for its caches.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A bounded map. The entry that was inserted longest ago is evicted first.
+/// A bounded map that evicts entries in insertion order, oldest first.
 #[derive(Debug)]
 pub(super) struct TokenCache<V, const MAX_ENTRIES: usize, const MAX_BYTES: usize> {
     entries: BTreeMap<Arc<str>, Entry<V>>,
-    /// The keys of `entries` by their sequence numbers.
+    /// The keys of `entries`, ordered by sequence number.
     order: BTreeMap<u64, Arc<str>>,
     /// The sum of the sizes of `entries`.
     bytes: usize,

@@ -1,10 +1,13 @@
-//! Token resolution for agents that do not own the tokens: client agents, and servers of secondary datacenters.
+//! Token resolution for agents that do not hold the authoritative copy of the tokens. These are client agents, and
+//! servers in secondary datacenters.
 //!
-//! An answer of the primary datacenter is valid for `acl.token_ttl`, counted from the moment at which the primary knew it to be
-//! true. So the time that an answer spends in a lagging server or in another agent's cache is not added to the TTL.
+//! An answer from the primary datacenter is valid for `acl.token_ttl`. The TTL starts when the primary knew the answer
+//! to be current, not when the answer arrives. A lagging server or another agent's cache therefore cannot extend the
+//! TTL by relaying the answer late.
 //!
-//! If no server answers, the down policy decides. `extend-cache` uses the cached answer or the local replica, whichever is newer.
-//! During such an outage the agent probes the servers continuously, and known tokens are accepted without waiting.
+//! If no server responds, the down policy applies. The `extend-cache` policy uses the cached answer or the local
+//! replica, whichever is newer. During such an outage the agent probes the servers continuously, and accepts known
+//! tokens without waiting.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,26 +24,29 @@ use crate::state::store::Store;
 use crate::state::store::acl::{ReplicaMark, authority_of};
 use crate::time::{Duration, Instant};
 
-/// The time for which a call waits for its token to be resolved.
+/// How long a call waits for its token to be resolved.
 const WAIT: Duration = Duration::from_secs(3);
 
-/// The same for a client agent of a secondary datacenter. Its server falls back to the replica after [`WAIT`].
+/// The token resolution timeout on a client agent in a secondary datacenter. It is longer than [`WAIT`], because the
+/// agent's server falls back to its replica only after `WAIT` has elapsed.
 const RELAYED_WAIT: Duration = Duration::from_secs(4);
 
-/// The shortest time between two probes, and between two attempts to resolve one token.
+/// The minimum interval between two probes, and between two attempts to resolve the same token.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The delay of a probe that is due at once. The batch that schedules it may already have sent its calls.
+/// The delay before a probe that is due immediately. The delay is not zero, because the current batch may already have
+/// sent its calls.
 const SOON: Duration = Duration::from_millis(1);
 
-/// The age that marks an answer which a secondary's server gives from its own knowledge, as the primary is unreachable.
+/// The sentinel age that marks a fallback answer. While the primary datacenter is unreachable, servers in secondary
+/// datacenters give such answers from their local data.
 pub(crate) const FALLBACK_AGE: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// The limits of the cache for tokens that exist or have existed.
+/// The limits of the cache for known tokens. A token is known if it exists or once existed.
 const MAX_KNOWN: usize = 16_384;
 const MAX_KNOWN_BYTES: usize = 64 << 20;
 
-/// The limits of each of the caches for unknown and for unresolved tokens, which anybody can fill.
+/// The limits of the caches for unknown and for unresolved tokens. Any client can fill these caches.
 const MAX_UNKNOWN: usize = 1024;
 const MAX_UNKNOWN_BYTES: usize = 1 << 20;
 
@@ -54,7 +60,8 @@ pub(crate) fn wait(config: &Config) -> Duration {
 pub(crate) struct Sources<'a> {
     pub(crate) now: Instant,
     pub(crate) config: &'a Config,
-    /// The store, if this is a server that replicates tokens and has applied its log.
+    /// The store that holds the replicated tokens. It is set only on a server that replicates tokens, and only once
+    /// that server has applied its log.
     pub(crate) replica: Option<&'a Store>,
 }
 
@@ -68,16 +75,16 @@ impl Sources<'_> {
     }
 }
 
-/// An open request to resolve a token.
+/// A pending request to resolve a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Question {
     pub(crate) id: String,
     /// Whether only the leader may answer.
     of_leader: bool,
     asked: Instant,
-    /// The state of the replica at that time.
+    /// The state of the replica when the request was sent.
     mark: ReplicaMark,
-    /// The fingerprint of the cached token, which the server need not send again.
+    /// The fingerprint of the cached token. If it still matches, the server need not send the token again.
     known: Option<u64>,
 }
 
@@ -92,35 +99,38 @@ impl Question {
 /// A server's answer about one token.
 #[derive(Clone, Debug)]
 pub(crate) struct Answer {
-    /// The token; `None` if it does not exist.
+    /// The token, or `None` if it does not exist.
     pub(crate) token: Option<Arc<Token>>,
     authority: Result<Authority, Error>,
-    /// The primary's index that the answer reflects; 0 if it is unknown.
+    /// The primary datacenter's log index at the time of the answer, or 0 if it is unknown.
     index: Index,
     known_leader: bool,
-    /// The time at which the answer was true.
-    dated: Instant,
-    /// The time at which it arrived. It is valid at that instant even if it has expired, so that waiting calls proceed.
-    learned: Instant,
-    /// The state of the replica when the question was asked.
+    /// The time at which the answer was known to be current.
+    valid_at: Instant,
+    /// The time at which the answer arrived. The answer always counts as valid at this exact instant, even if it has
+    /// already expired. This lets the waiting calls proceed.
+    received_at: Instant,
+    /// The state of the replica when the request was sent.
     mark: ReplicaMark,
-    /// Whether a server has since refused a call because it does not know the token. The answer then counts as expired.
+    /// Whether a server has rejected the token as unknown since this answer arrived. If so, the answer counts as
+    /// expired.
     is_disputed: bool,
 }
 
 impl Answer {
     fn is_current(&self, sources: Sources<'_>) -> bool {
-        !self.is_disputed && sources.now < self.dated + sources.ttl() || sources.now == self.learned
+        !self.is_disputed && sources.now < self.valid_at + sources.ttl() || sources.now == self.received_at
     }
 
     /// Returns the answer as a reply to another agent.
     pub(crate) fn relayed(&self, now: Instant) -> Read<Vec<Arc<Token>>> {
-        let meta = ReadMeta { index: self.index, known_leader: self.known_leader, last_contact: now.since(self.dated) };
+        let meta =
+            ReadMeta { index: self.index, known_leader: self.known_leader, last_contact: now.since(self.valid_at) };
         Read { meta, value: self.token.iter().cloned().collect() }
     }
 }
 
-/// The newest information about a token that is available without the primary.
+/// The newest local information about a token. It is available without contacting the primary datacenter.
 pub(crate) enum Knowledge<'a> {
     Cached(&'a Answer),
     Replica(&'a Store),
@@ -130,31 +140,34 @@ pub(crate) enum Knowledge<'a> {
 /// A period in which no server answers.
 #[derive(Debug)]
 struct Outage {
-    /// The time of the next probe; `None` while one is open.
+    /// The time of the next probe, or `None` while a probe is pending.
     probe_at: Option<Instant>,
 }
 
-/// The cached answers, by secret.
+/// The cached answers about tokens, keyed by secret.
 #[derive(Debug, Default)]
 pub(crate) struct KnownTokens {
     known: TokenCache<Answer, MAX_KNOWN, MAX_KNOWN_BYTES>,
     unknown: TokenCache<Answer, MAX_UNKNOWN, MAX_UNKNOWN_BYTES>,
     /// The tokens that could not be resolved, with the time of the failure.
     unresolved: TokenCache<Instant, MAX_UNKNOWN, MAX_UNKNOWN_BYTES>,
-    /// The tokens that the leader is being asked about, each with the answer to use if the leader stays silent.
-    doubted: BTreeMap<String, Option<Answer>>,
+    /// The tokens whose answers await the leader's confirmation. Each value is the fallback answer, which is used if
+    /// the leader does not respond.
+    awaiting_leader: BTreeMap<String, Option<Answer>>,
     outage: Option<Outage>,
     last_answer: Option<Instant>,
-    /// The log index that this server must apply after its start before it uses its replica; `None` until it knows a leader.
+    /// The log index from which the replica is usable. After startup, this server must apply its log up to this index
+    /// first. This is `None` until the server knows a leader.
     pub(crate) replica_valid_from: Option<Index>,
 }
 
 impl KnownTokens {
-    /// Returns what a token allows; `None` if a server must be asked first.
+    /// Returns a token's permissions, or `None` if a server must be queried first.
     pub(crate) fn get(&self, sources: Sources<'_>, id: &str) -> Option<Result<Authority, Error>> {
         let current = self.cached(id).filter(|answer| answer.is_current(sources));
         let is_outdated = |answer: &Answer| {
-            sources.now != answer.learned && sources.replica.is_some_and(|store| store.replica_changed(id, answer.mark))
+            sources.now != answer.received_at
+                && sources.replica.is_some_and(|store| store.replica_changed(id, answer.mark))
         };
         if let Some(answer) = current.filter(|answer| !is_outdated(answer)) {
             return Some(answer.authority.clone());
@@ -166,19 +179,21 @@ impl KnownTokens {
         Some(extended.unwrap_or_else(|| Ok(authorize::while_down(&sources.config.acl))))
     }
 
-    /// Returns what a token allowed according to the last answer, however old.
+    /// Returns a token's permissions according to the last answer, regardless of its age.
     pub(crate) fn latest(&self, id: &str) -> Option<Result<Authority, Error>> {
         self.cached(id).map(|answer| answer.authority.clone())
     }
 
-    /// Returns the answer about a token if it has arrived at this instant.
+    /// Returns the answer about a token if it arrived exactly at `now`.
     pub(crate) fn just_learned(&self, now: Instant, id: &str) -> Option<&Answer> {
-        self.cached(id).filter(|answer| answer.learned == now)
+        self.cached(id).filter(|answer| answer.received_at == now)
     }
 
-    /// Returns whether a call with this token proceeds without asking the servers, as they do not answer.
+    /// Returns whether the servers count as unreachable for this token. If so, a call with the token proceeds without
+    /// querying them.
     ///
-    /// A token is never refused or given the down policy without an attempt of its own: the outage may just have ended.
+    /// The outage may have just ended. The agent therefore always makes one attempt to resolve a token before it
+    /// rejects the token or applies the down policy.
     pub(crate) fn is_unreachable(&self, sources: Sources<'_>, id: &str) -> bool {
         let has_failed = self.unresolved.get(id).is_some_and(|at| self.outage.is_some() || sources.now < *at + RETRY);
         has_failed
@@ -201,7 +216,7 @@ impl KnownTokens {
         self.known.get(id).or_else(|| self.unknown.get(id))
     }
 
-    /// Returns what a token allows according to [`knowledge`](Self::knowledge).
+    /// Returns a token's permissions according to [`knowledge`](Self::knowledge).
     fn extended(&self, sources: Sources<'_>, id: &str) -> Option<Result<Authority, Error>> {
         let config = sources.config;
         match self.knowledge(sources, id) {
@@ -216,10 +231,11 @@ impl KnownTokens {
         }
     }
 
-    /// Returns a question about a token, for any server or for the leader.
+    /// Builds a request to resolve a token, either on any server or on the leader.
     pub(crate) fn question(&self, sources: Sources<'_>, id: String, of_leader: bool) -> Question {
         let mark = sources.replica.map(Store::replica_mark).unwrap_or_default();
-        // "Unchanged" has no index, so it could not be compared with a replica that has moved on.
+        // Omit the fingerprint if the replica has changed. With a fingerprint, the server could reply "unchanged". That
+        // reply has no index, so the agent could not tell whether it is newer than the replica.
         let known = self.cached(&id).filter(|answer| answer.mark == mark).and_then(|answer| answer.token.as_ref());
         Question { known: known.map(|token| token.fingerprint()), id, of_leader, asked: sources.now, mark }
     }
@@ -229,12 +245,12 @@ impl KnownTokens {
         self.outage.as_ref()?.probe_at
     }
 
-    /// Returns the token to ask about in order to notice the end of an outage, if a probe is due.
+    /// Returns the token to resolve as a probe, if a probe is due. Probes detect the end of an outage.
     pub(crate) fn poll_probe(&mut self, now: Instant) -> Option<String> {
         self.outage.as_mut()?.probe_at.take_if(|due| *due <= now).map(|_| ANONYMOUS.to_owned())
     }
 
-    /// Handles the reply to a question. Returns whether the leader must confirm it.
+    /// Handles the reply to a request. Returns whether the leader must confirm the answer.
     pub(crate) fn handle_reply(&mut self, sources: Sources<'_>, question: &Question, reply: &Reply) -> bool {
         let id = question.id.as_str();
         let cached = self.cached(id);
@@ -260,11 +276,17 @@ impl KnownTokens {
         let is_revocation = token.is_none() && self.is_known(sources, id);
         let mut answer = answer_of(sources, question, token, meta);
         if is_fallback {
-            answer.dated = question.asked;
-            // The server may know less than this agent. Without indexes, a token that was seen revoked stays revoked.
+            answer.valid_at = question.asked;
+            // The server's data may be older than this agent's cached answer. If the reply has no index to compare, a
+            // token that is cached as revoked stays revoked.
             let is_newer = |old: &&Answer| is_behind && (meta.index > Index(0) || old.token.is_none());
             if let Some(newer) = cached.filter(is_newer) {
-                answer = Answer { dated: answer.dated, learned: answer.learned, is_disputed: false, ..newer.clone() };
+                answer = Answer {
+                    valid_at: answer.valid_at,
+                    received_at: answer.received_at,
+                    is_disputed: false,
+                    ..newer.clone()
+                };
             }
         }
         self.last_answer = Some(sources.now);
@@ -275,38 +297,39 @@ impl KnownTokens {
         // Only the leader is certain to know a token that was just created.
         if !question.of_leader && !is_fallback && (answer.token.is_none() || is_behind || is_old) {
             let is_usable = !is_behind && (answer.token.is_some() || is_revocation);
-            self.doubted.insert(id.to_owned(), is_usable.then_some(answer));
+            self.awaiting_leader.insert(id.to_owned(), is_usable.then_some(answer));
             return true;
         }
-        self.doubted.remove(id);
+        self.awaiting_leader.remove(id);
         self.insert(sources, id, answer);
         false
     }
 
-    /// Records that a logout has deleted a token. Merely forgetting the token would let a lagging server confirm it again.
+    /// Records that a logout has deleted a token. Simply evicting the token is not enough, because a lagging server
+    /// could then confirm it again.
     pub(crate) fn handle_logout(&mut self, sources: Sources<'_>, id: &str) {
         // The deletion is newer than the cached answer.
         let index = Index(self.cached(id).map_or(0, |answer| answer.index.0.saturating_add(1)));
         let meta = ReadMeta { index, known_leader: true, ..ReadMeta::default() };
         let answer = answer_of(sources, &self.question(sources, id.to_owned(), true), None, meta);
-        if let Some(unconfirmed) = self.doubted.get_mut(id) {
+        if let Some(unconfirmed) = self.awaiting_leader.get_mut(id) {
             *unconfirmed = Some(answer.clone());
         }
         self.insert(sources, id, answer);
     }
 
-    /// Makes the next call resolve a token again, because a server does not know it. That server may lag, so its refusal
-    /// does not prove a deletion.
+    /// Handles a server's rejection of a token as unknown. The next call must then resolve the token again. The
+    /// rejection does not prove that the token was deleted, because the server may be lagging.
     pub(crate) fn dispute(&mut self, id: &str) {
         if let Some(answer) = self.known.get_mut(id).filter(|answer| answer.token.is_some()) {
             answer.is_disputed = true;
         }
     }
 
-    /// Records that a call has waited in vain for its token. A late answer still counts for later calls.
+    /// Records that a call timed out waiting for its token. A late answer is still used for later calls.
     pub(crate) fn handle_timeout(&mut self, sources: Sources<'_>, id: &str) {
         let is_silent = self.last_answer.is_none_or(|at| sources.now.since(at) >= wait(sources.config));
-        if is_silent && !self.doubted.contains_key(id) {
+        if is_silent && !self.awaiting_leader.contains_key(id) {
             self.outage.get_or_insert(Outage { probe_at: Some(sources.now + SOON) });
         }
         self.give_up(sources, id);
@@ -323,14 +346,17 @@ impl KnownTokens {
         }
         self.give_up(sources, &question.id);
         if question.of_leader {
-            self.doubted.remove(&question.id);
+            self.awaiting_leader.remove(&question.id);
         }
     }
 
-    /// Accepts the answer that the leader has not confirmed, or else leaves the token to the down policy.
+    /// Stops waiting for a token to be resolved. Accepts the unconfirmed answer if there is one. Otherwise the down
+    /// policy applies to the token.
     fn give_up(&mut self, sources: Sources<'_>, id: &str) {
-        match self.doubted.get(id).cloned().flatten() {
-            Some(answer) => self.insert(sources, id, Answer { dated: sources.now, learned: sources.now, ..answer }),
+        match self.awaiting_leader.get(id).cloned().flatten() {
+            Some(answer) => {
+                self.insert(sources, id, Answer { valid_at: sources.now, received_at: sources.now, ..answer });
+            }
             None => self.unresolved.insert(id, sources.now, 0),
         }
     }
@@ -344,7 +370,8 @@ impl KnownTokens {
 
     fn insert(&mut self, sources: Sources<'_>, id: &str, answer: Answer) {
         self.unresolved.remove(id);
-        // A revocation stays with the known tokens: if a flood evicted it, a lagging replica would bring the token back.
+        // Store revoked tokens in the cache of known tokens. In the other cache, a flood of unknown tokens could evict
+        // the revocation, and a lagging replica could then revive the token.
         if answer.token.is_some() || self.is_known(sources, id) {
             self.unknown.remove(id);
             let bytes = answer.token.as_ref().map_or(0, |token| wire::size(&**token));
@@ -355,9 +382,10 @@ impl KnownTokens {
     }
 }
 
-/// Returns whether an answer with this token and index may be older than what the agent knows.
+/// Returns whether an answer may be older than the agent's cached or replicated data. `token` and `index` come from the
+/// answer.
 fn is_behind(sources: Sources<'_>, cached: Option<&Answer>, token: Option<&Arc<Token>>, index: Index) -> bool {
-    // The index of a secondary datacenter's own token cannot be compared with an index of the primary datacenter.
+    // The index of a secondary datacenter's local token cannot be compared with an index from the primary datacenter.
     let is_local = |token: Option<&Arc<Token>>| {
         token.is_some_and(|token| token.is_stored_locally()) && !authorize::keeps_tokens(sources.config)
     };
@@ -381,8 +409,8 @@ fn answer_of(sources: Sources<'_>, question: &Question, token: Option<Arc<Token>
         authority: authority.map(|authority| authority.enforcing(sources.config.acl.enforced)),
         index: meta.index,
         known_leader: meta.known_leader,
-        dated: Instant::from_nanos(question.asked.as_nanos().saturating_sub(age)),
-        learned: sources.now,
+        valid_at: Instant::from_nanos(question.asked.as_nanos().saturating_sub(age)),
+        received_at: sources.now,
         mark: question.mark,
         is_disputed: false,
     }

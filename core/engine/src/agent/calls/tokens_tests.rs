@@ -1,4 +1,4 @@
-//! Tests of the token cache. `sim/tests/cluster/wan` has those with replicas.
+//! Tests of token resolution and caching. The tests that involve replicas are in `sim/tests/cluster/wan`.
 
 use super::*;
 use crate::config::DefaultPolicy;
@@ -23,7 +23,8 @@ impl Bench {
         self.now = self.now + SECOND * seconds;
     }
 
-    /// Asks any server, and then the leader if necessary. Returns whether the leader was asked.
+    /// Resolves a token by querying any server first, and then the leader if necessary. Returns whether the leader was
+    /// queried.
     fn ask(&mut self, id: &str, of_any: &Reply, of_leader: &Reply) -> bool {
         let sources = Sources { now: self.now, config: &self.config, replica: None };
         let question = self.tokens.question(sources, id.to_owned(), false);
@@ -62,7 +63,7 @@ fn missing(index: u64) -> Reply {
 const SILENT: Reply = Err(Error::NoServers);
 
 #[test]
-fn answer_counts_until_it_expires() {
+fn answer_is_valid_until_it_expires() {
     let mut bench = Bench::new(DownPolicy::ExtendCache);
     bench.learn("t", &found(1));
     bench.pass(4);
@@ -104,7 +105,7 @@ fn followers_answer_while_there_is_no_leader() {
 }
 
 #[test]
-fn down_policy_decides_until_a_probe_is_answered() {
+fn down_policy_applies_until_a_probe_is_answered() {
     for (when_down, known, unknown) in
         [(DownPolicy::ExtendCache, true, false), (DownPolicy::Deny, false, false), (DownPolicy::Allow, true, true)]
     {
@@ -140,7 +141,7 @@ fn fallback_of_a_server_obeys_the_down_policy_and_newer_answers() {
 }
 
 #[test]
-fn unknown_tokens_evict_no_known_ones() {
+fn unknown_tokens_do_not_evict_known_ones() {
     let mut bench = Bench::new(DownPolicy::ExtendCache);
     bench.learn("t", &found(1));
     for flood in [missing(1), SILENT] {
@@ -152,7 +153,7 @@ fn unknown_tokens_evict_no_known_ones() {
 }
 
 #[test]
-fn logout_revokes_at_once_and_a_lagging_server_does_not_undo_it() {
+fn logout_revokes_immediately_and_a_lagging_server_does_not_undo_it() {
     let mut bench = Bench::new(DownPolicy::ExtendCache);
     bench.learn("t", &found(1));
     bench.tokens.handle_logout(Sources { now: bench.now, config: &bench.config, replica: None }, "t");

@@ -1,7 +1,7 @@
 //! Autopilot: tracks server health, promotes healthy servers to voters and removes dead ones.
 //!
 //! A server joins as a non-voter, and is promoted once it has been healthy for a while. A dead voter is removed only
-//! when another server can replace it, so that a cluster never shrinks by itself. Settings and names are those of
+//! when another server can replace it, so that a cluster never shrinks by itself. The settings and terminology follow
 //! Consul's autopilot.
 
 use std::collections::BTreeMap;
@@ -16,21 +16,23 @@ use crate::peers::pool_view::PoolView;
 use crate::raft::{Change, Configuration, Progress, quorum};
 use crate::time::{Duration, Instant};
 
-/// The longest interval between two checks.
+/// The maximum interval between two health checks.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
-/// The health of the servers since this leader was elected.
+/// Autopilot's record of server health since this leader was elected.
 #[derive(Debug)]
 pub(super) struct Autopilot {
     next_check: Instant,
-    /// The time since which checks have run on schedule. Earlier silence may have been this server's own pause.
+    /// The start of the current period of on-time health checks. Before then, this server may itself have been paused,
+    /// which would explain any lack of contact with other servers.
     awake_since: Instant,
     seen: BTreeMap<PeerId, Seen>,
-    /// The followers that lacked entries at the last check, each with its last entry and the time since which that is its last.
+    /// The followers that were behind at the last check. Each value holds the follower's match index and the time when
+    /// that index last advanced.
     behind: BTreeMap<PeerId, (Index, Instant)>,
 }
 
-/// The inputs of a check.
+/// The inputs of an autopilot check.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AutopilotContext<'a> {
     pub(super) now: Instant,
@@ -45,7 +47,7 @@ pub(super) struct AutopilotContext<'a> {
 #[derive(Clone, Copy, Debug)]
 struct Seen {
     healthy: bool,
-    /// The time of its last change.
+    /// The time at which `healthy` last changed.
     since: Instant,
 }
 
@@ -54,25 +56,26 @@ struct Seen {
 struct Condition {
     contact: Duration,
     last: Index,
-    /// `None` if it is healthy.
+    /// The reason why the server is unhealthy, or `None` if it is healthy.
     problem: Option<Problem>,
-    /// Whether it has exceeded the contact threshold.
+    /// Whether the server is unresponsive: its last contact is older than the threshold, or it has not replicated any
+    /// entry.
     silent: bool,
     dead: bool,
 }
 
 impl Autopilot {
     pub(super) fn new(now: Instant) -> Self {
-        // A leader that was just elected has heard nobody yet.
+        // Delay the first check, because a newly elected leader has not heard from any follower yet.
         Self { next_check: now + LONGEST_PAUSE, awake_since: now, seen: BTreeMap::new(), behind: BTreeMap::new() }
     }
 
-    /// Returns when to look again; a server that is alone need not.
+    /// Returns the time of the next check, or `None` in a single-server cluster.
     pub(super) fn poll_timeout(&self, raft: &RaftView<'_>) -> Option<Instant> {
         (raft.members.servers.len() > 1).then_some(self.next_check)
     }
 
-    /// Checks the servers if that is due, and returns the resulting change of members.
+    /// Checks the servers if a check is due, and returns the resulting membership change.
     pub(super) fn poll_change(&mut self, cx: &AutopilotContext<'_>) -> Option<Change> {
         let AutopilotContext { now, config, raft, settings, .. } = *cx;
         if self.next_check > now {
@@ -87,7 +90,7 @@ impl Autopilot {
         let members = raft.members;
         self.seen.retain(|id, _| members.is_member(*id));
         let followers = raft.followers.into_iter().flatten();
-        // A snapshot in transfer advances no index.
+        // A follower that is receiving a snapshot is not expected to advance its index.
         let behind =
             followers.filter(|(_, progress)| progress.matched() < raft.last_index && progress.snapshot().is_none());
         let since = |id, last| self.behind.get(id).copied().filter(|(known, _)| *known == last).unwrap_or((last, now));
@@ -102,14 +105,15 @@ impl Autopilot {
         self.due(cx)
     }
 
-    /// Returns the change that is due.
+    /// Returns the membership change that is due, if any.
     fn due(&self, cx: &AutopilotContext<'_>) -> Option<Change> {
         let AutopilotContext { now, config, raft, settings, pool_view, .. } = *cx;
         let members = raft.members;
         let mut conditions: BTreeMap<PeerId, Condition> =
             members.servers.keys().map(|id| (*id, self.condition(*id, cx))).collect();
-        // Silence counts only for as long as this leader has listened. If gossip agrees, the stabilization time
-        // suffices: so a dead voter is removed before its replacement is promoted.
+        // A server's silence counts only for the time during which this leader has been running checks. If gossip also
+        // reports the server as failed, it is enough to wait for the stabilization time. As a result, a dead voter is
+        // removed before its replacement is promoted.
         let awake = now.since(self.awake_since);
         for (id, condition) in &mut conditions {
             let known = if pool_view.failed.contains(id) {
@@ -129,7 +133,7 @@ impl Autopilot {
         due(members, &conditions, waiting, config.gossip.bootstrap_expect as usize)
     }
 
-    /// Returns the health of the servers. `term_at` returns the term of an entry of the log.
+    /// Returns the health of the servers. `term_at` returns the term of a log entry.
     pub(super) fn health(&self, cx: &AutopilotContext<'_>, term_at: impl Fn(Index) -> Option<Term>) -> Health {
         let AutopilotContext { now, config, raft, pool_view, .. } = *cx;
         let members = raft.members;
@@ -180,7 +184,7 @@ impl Autopilot {
         let progress = raft.followers.and_then(|followers| followers.get(&id));
         let contact = progress.map_or(Duration::MAX, |progress| now.since(progress.heard));
         let last = progress.map_or(Index(0), Progress::matched);
-        // A follower answers once per heartbeat, so the threshold is at least three heartbeats.
+        // A follower responds once per heartbeat, so the threshold must be at least three heartbeats.
         let timeout = settings.last_contact_threshold.max(config.raft.heartbeat_interval * 3);
         let is_stuck = |(known, since): &(Index, Instant)| {
             *known == last && now.since(*since) >= (config.raft.election_timeout * 2).max(LONGEST_PAUSE)
@@ -189,7 +193,7 @@ impl Autopilot {
             (contact > timeout, Problem::Silent),
             (commits.has_no_space(id), Problem::DiskFull),
             (progress.is_some_and(|progress| progress.snapshot().is_some()), Problem::Lagging),
-            // A server that has never answered may not exist.
+            // A server that has never responded may not exist.
             (progress.is_none_or(|progress| progress.round == Round(0)), Problem::Silent),
             (progress.is_none_or(|progress| !progress.able), Problem::DiskSlow),
             (self.behind.get(&id).is_some_and(is_stuck), Problem::NotReplicating),
@@ -201,13 +205,13 @@ impl Autopilot {
             last,
             problem,
             silent: last == Index(0) || contact > timeout,
-            // Gossip detects failures sooner, but a server that still answers raft is alive.
+            // Gossip detects failures sooner, but a server that still responds to raft is alive.
             dead: contact >= config.limits.dead_after || (pool_view.failed.contains(&id) && contact > timeout),
         }
     }
 }
 
-/// Returns the event that tells operators of a change that autopilot is about to make.
+/// Returns the operator event that announces an upcoming autopilot change.
 pub(in crate::agent) fn event_of(change: Change, raft: &RaftView<'_>, pool_view: &PoolView) -> Option<ServerEvent> {
     let (Change::Promote(id) | Change::Remove(id)) = change else { return None };
     let name = pool_view.name_of(id);
@@ -218,13 +222,14 @@ pub(in crate::agent) fn event_of(change: Change, raft: &RaftView<'_>, pool_view:
     })
 }
 
-/// Returns the change that is due: the number of seats with a vote is kept odd if there is a choice, as an even one
-/// tolerates no more failures than one less. Seats beyond the `expected` ones, if that is known, are not kept for the
-/// dead.
+/// Returns the membership change that is due. Autopilot keeps the number of voters odd where possible, because the
+/// extra voter in an even number adds no fault tolerance. `expected` is the desired number of voters, or 0 if it is
+/// unknown. Dead voters in excess of `expected` are removed.
 ///
-/// If it is not known, nothing tells two dead servers whose places were taken from two that are still waited for, once
-/// there is an odd number of seats. So a newcomer does not make them odd while a server is silent that may be dead:
-/// that is settled first, and from an even number the dead always go.
+/// If `expected` is unknown, an odd number of voters is ambiguous: two dead voters may already have been replaced, or
+/// may still need replacements. Autopilot avoids this state while any voter is unresponsive and possibly dead. It
+/// postpones any promotion that would make the number odd, until that voter recovers or is declared dead. A dead voter
+/// is always removed while the number is even.
 fn due(
     members: &Configuration,
     conditions: &BTreeMap<PeerId, Condition>,
@@ -239,8 +244,8 @@ fn due(
     }
     let is_even = voters.len().is_multiple_of(2);
     let is_spare = (1..voters.len()).contains(&expected);
-    let goes = voters.iter().copied().find(is_dead).filter(|_| healthy >= quorum::majority(voters.len() - 1));
-    if let Some(dead) = goes.filter(|_| is_even || waiting.is_some() || is_spare) {
+    let removable = voters.iter().copied().find(is_dead).filter(|_| healthy >= quorum::majority(voters.len() - 1));
+    if let Some(dead) = removable.filter(|_| is_even || waiting.is_some() || is_spare) {
         return Some(Change::Remove(dead));
     }
     let unsettled = is_even && expected == 0 && voters.iter().any(|id| conditions[id].silent || conditions[id].dead);
@@ -254,8 +259,14 @@ mod tests {
     use super::*;
     use crate::raft::Server;
 
-    /// Servers by letters: `v` a healthy voter, `d` a dead one, `s` a slow one, `q` one that is quiet, `n` a healthy
-    /// server without a vote, `x` a dead one.
+    /// Returns the change that is due in a test cluster. `servers` has one letter per server:
+    ///
+    /// - `v`: a healthy voter
+    /// - `d`: a dead voter
+    /// - `s`: a slow voter
+    /// - `q`: an unresponsive voter
+    /// - `n`: a healthy non-voter
+    /// - `x`: a dead non-voter
     fn decide(servers: &str, waiting: bool) -> Option<Change> {
         decide_for(servers, waiting, 0)
     }
@@ -325,32 +336,32 @@ mod tests {
     }
 
     proptest! {
-        /// Servers lose their disks and come back as others, one after the other, while it is noticed sooner or later
-        /// who is gone and who has caught up, and some are slow for a while. In the end there are as many seats as
-        /// before, all of the living.
+        /// Servers lose their disks and rejoin under new IDs. Failures and catch-ups are noticed after arbitrary
+        /// delays, and some servers are temporarily slow. In the end the number of voters is unchanged, and all voters
+        /// are alive.
         #[test]
         fn replacing_servers_keeps_the_number_of_voters(
-            seats in 3_u64..8,
+            voter_total in 3_u64..8,
             gone in 1_u64..4,
-            looks in proptest::collection::vec((any::<u8>(), any::<u8>(), any::<u8>()), 0..60),
+            observations in proptest::collection::vec((any::<u8>(), any::<u8>(), any::<u8>()), 0..60),
         ) {
-            let gone = gone.min((seats - 1) / 2);
+            let gone = gone.min((voter_total - 1) / 2);
             let address = |n: u64| ([127, 0, 0, 1], 8000 + u16::try_from(n).unwrap()).into();
-            let mut members = Configuration::new((0..seats).map(|n| (PeerId::numbered(n), address(n))));
-            for n in seats..seats + gone {
+            let mut members = Configuration::new((0..voter_total).map(|n| (PeerId::numbered(n), address(n))));
+            for n in voter_total..voter_total + gone {
                 members.servers.insert(PeerId::numbered(n), Server { address: address(n), voter: false });
             }
             let calm = std::iter::repeat_n((0, u8::MAX, u8::MAX), 60);
-            for (slow, noticed, stable) in looks.into_iter().chain(calm) {
+            for (slow, noticed, stable) in observations.into_iter().chain(calm) {
                 let bit = |mask: u8, n: u64| mask >> (n % 8) & 1 == 1;
                 let condition = |n: u64| match n {
                     n if n < gone => condition_of(false, true, bit(noticed, n)),
-                    // We ourselves are always well.
+                    // Server `gone` is the leader, which is always healthy.
                     n => condition_of(n == gone || !bit(slow, n), false, false),
                 };
                 let conditions: BTreeMap<PeerId, Condition> =
-                    (0..seats + gone).map(|n| (PeerId::numbered(n), condition(n))).collect();
-                let mut newcomers = (seats..seats + gone).map(PeerId::numbered);
+                    (0..voter_total + gone).map(|n| (PeerId::numbered(n), condition(n))).collect();
+                let mut newcomers = (voter_total..voter_total + gone).map(PeerId::numbered);
                 let waiting = newcomers.find(|id| !members.is_voter(*id) && conditions[id].problem.is_none());
                 let waiting = waiting.filter(|_| bit(stable, 0));
                 match due(&members, &conditions, waiting, 0) {
@@ -362,8 +373,8 @@ mod tests {
                     _ => {}
                 }
             }
-            prop_assert_eq!(members.voter_count() as u64, seats, "{}", members);
-            prop_assert!((gone..seats + gone).all(|n| members.is_voter(PeerId::numbered(n))), "{}", members);
+            prop_assert_eq!(members.voter_count() as u64, voter_total, "{}", members);
+            prop_assert!((gone..voter_total + gone).all(|n| members.is_voter(PeerId::numbered(n))), "{}", members);
         }
     }
 }

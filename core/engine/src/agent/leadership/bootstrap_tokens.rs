@@ -1,7 +1,8 @@
-//! The tokens that are always there: the anonymous one, and the one that the configuration names as master.
+//! The leader task that creates the built-in tokens: the anonymous token and the configured initial management token.
 //!
-//! A leader looks for them once it has applied all that its predecessors did, and again after a restoration, which may have taken them
-//! away. What it finds stays as it is, whatever has become of it; and what somebody destroys later stays away until the next look.
+//! A leader checks for these tokens once it has applied all entries of earlier terms. The leader checks again after a
+//! snapshot restore, which may have removed the tokens. An existing token is never modified. If a token is deleted
+//! after a check, it is not recreated until the next check.
 
 use uuid::Uuid;
 
@@ -14,28 +15,29 @@ use crate::state::store::acl::Command as Change;
 use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
-/// What is still missing is provided again after so long: the log may have had no room.
+/// The retry interval for proposing a missing token. A proposal can fail because the log has no space.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Provides what is missing.
+/// The task that creates missing built-in tokens.
 #[derive(Debug)]
 pub(super) struct BootstrapTokens {
-    /// What should be there; nothing without access control, or if another datacenter keeps the tokens.
+    /// The tokens that should exist. Empty if access control is disabled or another datacenter stores the tokens.
     wanted: Vec<Token>,
-    /// The restoration after which we have looked for them; `None` before the first look.
-    looked: Option<Index>,
+    /// The store's restore index at the last check, or `None` before the first check.
+    checked_at_restore: Option<Index>,
     missing: Vec<Token>,
-    /// How many of those were provided in this turn.
+    /// The number of `missing` tokens that have been proposed in the current attempt.
     provided: usize,
     due: Option<Instant>,
-    /// The time of day of the election.
+    /// The wall-clock time of the election.
     elected: Duration,
-    /// Whether the management token was missing in a cluster that has had tokens, and the operator has not been told yet.
+    /// Whether a warning about a recreated management token is pending. It is set if the cluster already had tokens but
+    /// the management token was missing.
     is_recreating: bool,
 }
 
 impl BootstrapTokens {
-    /// Returns the task of a server that was just elected.
+    /// Creates the task for a newly elected leader.
     pub(super) fn new(config: &Config, now: Instant) -> Self {
         let acl = &config.acl;
         let mut wanted = Vec::new();
@@ -45,13 +47,13 @@ impl BootstrapTokens {
             wanted.extend(master.map(|id| token(id, "Master Token", Kind::Management)));
         }
         if acl.refuses_openly {
-            // Consul 1.10 creates them in this order, which their indexes show.
+            // Use the same order as Consul 1.10, because clients can see the order in the tokens' indexes.
             wanted.reverse();
         }
         Self {
             elected: config.time_of_day(now).unwrap_or_default(),
             wanted,
-            looked: None,
+            checked_at_restore: None,
             missing: Vec::new(),
             provided: 0,
             due: None,
@@ -59,20 +61,21 @@ impl BootstrapTokens {
         }
     }
 
-    /// Looks at the store after a batch. `caught_up` says whether all is applied that was committed before our term,
-    /// and the version of the protocol is settled.
+    /// Checks the store after a batch. `caught_up` indicates that all entries of earlier terms are applied and the
+    /// protocol version is settled.
     pub(super) fn observe(&mut self, now: Instant, caught_up: bool, store: &Store) {
         if !caught_up || self.wanted.is_empty() {
             return;
         }
-        if self.looked != Some(store.restored_at()) {
-            self.looked = Some(store.restored_at());
+        if self.checked_at_restore != Some(store.restored_at()) {
+            self.checked_at_restore = Some(store.restored_at());
             self.missing.clone_from(&self.wanted);
             for token in self.missing.iter_mut().filter(|_| store.protocol() >= Protocol::V9) {
-                // A secret that a person has chosen could be guessed from its hash.
-                let drawn =
+                // Do not derive the accessor from the secret, because a human-chosen secret could be guessed from its
+                // hash.
+                let generate_accessor =
                     || Uuid::new_v5(&ANONYMOUS_ACCESSOR, format!("{} {:?}", store.index(), self.elected).as_bytes());
-                let accessor = if token.id == ANONYMOUS { ANONYMOUS_ACCESSOR } else { drawn() };
+                let accessor = if token.id == ANONYMOUS { ANONYMOUS_ACCESSOR } else { generate_accessor() };
                 token.details =
                     Some(Box::new(TokenDetails { accessor, created: self.elected, ..TokenDetails::default() }));
             }
@@ -86,22 +89,22 @@ impl BootstrapTokens {
         }
     }
 
-    /// Returns the report of a recreated management token, once that is stored.
+    /// Returns the event that reports a recreated management token, once the token is stored.
     pub(super) fn poll_event(&mut self) -> Option<ServerEvent> {
         (self.missing.is_empty() && std::mem::take(&mut self.is_recreating)).then_some(ServerEvent::InitialTokenCreated)
     }
 
-    /// Returns whether nothing is missing, once that is known.
-    pub(super) const fn are_there(&self) -> bool {
-        self.wanted.is_empty() || self.looked.is_some() && self.missing.is_empty()
+    /// Returns whether all built-in tokens are known to exist.
+    pub(super) const fn all_exist(&self) -> bool {
+        self.wanted.is_empty() || self.checked_at_restore.is_some() && self.missing.is_empty()
     }
 
-    /// Returns when [`poll_command`](Self::poll_command) has something to say.
+    /// Returns when [`poll_command`](Self::poll_command) should be called next.
     pub(super) const fn poll_timeout(&self) -> Option<Instant> {
         self.due
     }
 
-    /// Provides the next one that is missing.
+    /// Returns the command that creates the next missing token, if one is due.
     pub(super) fn poll_command(&mut self, now: Instant) -> Option<Command> {
         self.due.filter(|due| *due <= now)?;
         let Some(token) = self.missing.get(self.provided) else {
@@ -138,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_provided_until_it_is_there() {
+    fn missing_tokens_are_proposed_until_they_exist() {
         let (mut store, mut task) = (Store::default(), BootstrapTokens::new(&config(Some("dc1"), Some("root")), at(0)));
         task.observe(at(1), false, &store);
         assert_eq!(task.poll_timeout(), None, "predecessors may have provided it");
@@ -160,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_there_stays_as_it_is() {
+    fn existing_tokens_are_not_modified() {
         let (mut store, mut task) = (Store::default(), BootstrapTokens::new(&config(Some("dc1"), Some("root")), at(0)));
         for id in [ANONYMOUS, "root"] {
             store.apply(store.index().next(), Command::Acl(Change::Set(token(id, "own", Kind::Client))));
@@ -170,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restoration_may_have_taken_them_away() {
+    fn tokens_are_recreated_after_a_restore() {
         use crate::api::snapshot::Step;
         use crate::state::store::image::Encoder;
 
@@ -189,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_provided_where_no_tokens_are_kept() {
+    fn only_the_acl_datacenter_creates_tokens() {
         for (keeper, wanted) in [(None, 0), (Some("dc2"), 0), (Some("dc1"), 1)] {
             assert_eq!(BootstrapTokens::new(&config(keeper, Some("")), at(0)).wanted.len(), wanted, "{keeper:?}");
         }

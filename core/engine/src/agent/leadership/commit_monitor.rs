@@ -1,7 +1,8 @@
 //! Detects that the leader cannot commit, so that writes fail with the cause instead of hanging.
 //!
-//! There are two causes. Followers report full disks, and writes are refused as soon as the voters with space are no quorum. Any
-//! other cause shows as a commit index that stays behind the log for seconds although a quorum answers heartbeats.
+//! The monitor distinguishes two cases. In the first, followers report that their disks are full. Writes are rejected
+//! as soon as too few voters have disk space to form a quorum. In the second, the commit index stays behind the log for
+//! several seconds, even though a quorum responds to heartbeats. The second case covers all other causes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,21 +15,21 @@ use crate::peers::pool_view::PoolView;
 use crate::raft::{Progress, quorum};
 use crate::time::{Duration, Instant};
 
-/// The leader's knowledge of whether it can commit.
+/// Tracks whether the leader can commit.
 #[derive(Debug)]
 pub(super) struct CommitMonitor {
     /// The servers without disk space, each with the time of its last report.
     reports: BTreeMap<PeerId, Instant>,
     /// The time of the last observation.
     observed: Instant,
-    /// The commit index at the last observation, if entries were waiting behind it.
+    /// The commit index at the last observation, if there were uncommitted entries.
     waiting_at: Option<Index>,
-    /// How long the commit index has stayed there.
+    /// How long the commit index has been stuck at `waiting_at`.
     stalled_for: Duration,
     failure: Option<CommitFailure>,
-    /// The failure that the operator was last told of.
+    /// The failure that was last reported to the operator.
     reported: Option<CommitFailure>,
-    /// The time of the next observation while something is pending.
+    /// The time of the next observation. It applies while entries are uncommitted or a failure persists.
     next_check: Instant,
 }
 
@@ -50,7 +51,7 @@ impl CommitMonitor {
         self.reports.insert(id, now);
     }
 
-    /// Returns whether a server has lately reported a full disk.
+    /// Returns whether a server has recently reported a full disk.
     pub(super) fn has_no_space(&self, id: PeerId) -> bool {
         self.reports.contains_key(&id)
     }
@@ -60,12 +61,13 @@ impl CommitMonitor {
         self.failure.as_ref()
     }
 
-    /// Returns that reason once the entries in the log have waited for an election timeout. Smaller ones may still have fitted.
+    /// Returns the commit failure, but only after the pending entries have waited for an election timeout. Until then
+    /// they may still commit, because a nearly full disk may have had space for small entries.
     pub(super) fn failure_of_pending(&self, config: &Config) -> Option<&CommitFailure> {
         self.failure().filter(|_| self.stalled_for >= config.raft.election_timeout)
     }
 
-    /// Updates the verdict. `is_full` is whether the leader's own disk is.
+    /// Re-evaluates whether the leader can commit. `is_full` indicates that the leader's own disk is full.
     pub(super) fn observe(
         &mut self,
         now: Instant,
@@ -76,7 +78,8 @@ impl CommitMonitor {
     ) {
         let timeout = config.raft.election_timeout;
         let waiting_at = (raft.commit < raft.last_index).then_some(raft.commit);
-        // A longer gap is a pause of this process, during which the answers could not be read.
+        // A longer gap means that this process was paused and could not read responses, so that time does not count as
+        // a stall.
         let elapsed = now.since(std::mem::replace(&mut self.observed, now)).min(timeout / 2);
         let is_stalled = waiting_at.is_some() && self.waiting_at == waiting_at;
         self.waiting_at = waiting_at;
@@ -90,7 +93,7 @@ impl CommitMonitor {
     }
 
     fn find_failure(&self, config: &Config, raft: &RaftView<'_>, pool: &PoolView) -> Option<CommitFailure> {
-        // A forwarded write must learn the cause before its sender gives up.
+        // Detect the stall early enough that a forwarded write fails with the real cause before its sender times out.
         let is_stalled = self.stalled_for >= config.limits.forward_wait * 2 / 3;
         if self.reports.is_empty() && !is_stalled {
             return None;
@@ -110,8 +113,11 @@ impl CommitMonitor {
         is_stalled.then(|| CommitFailure::Stalled(names(&|id| stored(id) < raft.last_index)))
     }
 
-    /// Returns whether another server should lead. This leader serves no reads until its first entry is committed, and the followers
-    /// have no space for the entries before that one. They can elect one of themselves, whose first entry always fits.
+    /// Returns whether this leader should step down because its followers' disks are full.
+    ///
+    /// A leader cannot serve reads until its first entry is committed. That entry cannot commit if the followers have
+    /// no space for the entries before it. Stepping down lets one of the followers be elected instead, and that
+    /// follower's first entry always fits.
     pub(super) fn should_step_aside(&self, config: &Config, raft: &RaftView<'_>) -> bool {
         let answers = |id: &PeerId| raft.responsive_follower(*id, config.raft.election_timeout).is_some();
         !raft.is_caught_up
@@ -119,7 +125,7 @@ impl CommitMonitor {
             && raft.members.voters().filter(answers).count() >= quorum::majority(raft.members.voter_count())
     }
 
-    /// Returns the event for a change of the verdict.
+    /// Returns an event if the commit failure has changed since the last report.
     pub(super) fn poll_event(&mut self) -> Option<ServerEvent> {
         if self.reported == self.failure {
             return None;
@@ -128,7 +134,8 @@ impl CommitMonitor {
         Some(self.failure.clone().map_or(ServerEvent::CommitsAgain, |cause| ServerEvent::CannotCommit { cause }))
     }
 
-    /// Returns when to observe again. Followers' answers cause observations anyway, but a single server has none.
+    /// Returns the time of the next observation. Normally, responses from followers trigger observations. A single
+    /// server has no followers, so it needs this timer.
     pub(super) fn poll_timeout(&self, raft: &RaftView<'_>) -> Option<Instant> {
         (raft.commit < raft.last_index || self.failure.is_some()).then_some(self.next_check)
     }

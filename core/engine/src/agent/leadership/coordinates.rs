@@ -1,4 +1,4 @@
-//! Batches the network coordinates that agents send, so that one entry of the log carries many.
+//! Batches the network coordinates that agents send, so that one log entry carries many of them.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,24 +10,25 @@ use crate::time::{Duration, Instant};
 /// The interval between two batches.
 const PERIOD: Duration = Duration::from_secs(5);
 
-/// The most coordinates in one command.
+/// The maximum number of coordinates in one command.
 const BATCH: usize = 512;
 
-/// The most pending coordinates. Further ones are dropped, as agents send theirs again.
-const WAITING: usize = 16 * BATCH;
+/// The maximum number of pending coordinates. Further coordinates are dropped, which is harmless because agents send
+/// them again.
+const MAX_PENDING: usize = 16 * BATCH;
 
-/// The pending coordinates. Invariant: `order` holds each node of `latest` once.
+/// The pending coordinates. `order` contains each node in `latest` exactly once.
 #[derive(Debug, Default)]
 pub(super) struct Coordinates {
     latest: BTreeMap<String, Coordinate>,
     /// The nodes in order of arrival.
     order: VecDeque<String>,
-    /// The time of the next command; `None` if nothing is pending.
+    /// The time of the next command, or `None` if nothing is pending.
     due: Option<Instant>,
 }
 
 impl Coordinates {
-    /// Records an agent's coordinate. Ignores an invalid one.
+    /// Records an agent's coordinate. Invalid coordinates are ignored.
     pub(super) fn gather(&mut self, now: Instant, update: NodeCoordinate) {
         let NodeCoordinate { node, coordinate } = update;
         if !coordinate.is_valid() {
@@ -35,7 +36,7 @@ impl Coordinates {
         }
         if let Some(earlier) = self.latest.get_mut(&node) {
             *earlier = coordinate;
-        } else if self.order.len() < WAITING {
+        } else if self.order.len() < MAX_PENDING {
             self.order.push_back(node.clone());
             self.latest.insert(node, coordinate);
             self.due.get_or_insert(now + PERIOD);
@@ -87,7 +88,7 @@ mod tests {
     #[test]
     fn many_coordinates_are_batched_and_bounded() {
         let mut coordinates = Coordinates::default();
-        for n in 0..WAITING + 10 {
+        for n in 0..MAX_PENDING + 10 {
             coordinates.gather(Instant::ZERO, update(&format!("{n:05}"), 1.0));
         }
         let mut proposed = Vec::new();
@@ -97,6 +98,6 @@ mod tests {
             assert_eq!(coordinates.poll_command(due), None, "one at a time");
             proposed.extend(updates.into_iter().map(|update| update.node));
         }
-        assert_eq!(proposed, (0..WAITING).map(|n| format!("{n:05}")).collect::<Vec<_>>());
+        assert_eq!(proposed, (0..MAX_PENDING).map(|n| format!("{n:05}")).collect::<Vec<_>>());
     }
 }

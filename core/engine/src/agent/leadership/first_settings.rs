@@ -1,5 +1,5 @@
-//! The settings of autopilot that a new cluster begins with, if the configuration has any. What an operator has set
-//! later stays.
+//! The leader task that initializes a new cluster's autopilot settings from the configuration. The task never
+//! overwrites settings that are already stored.
 
 use crate::api::operator::Autopilot;
 use crate::config::Config;
@@ -7,7 +7,7 @@ use crate::id::Index;
 use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
-/// The retry interval, for when the log has no room.
+/// The retry interval, in case the log has no space.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The task that proposes the configured settings if the cluster has none.
@@ -18,12 +18,12 @@ pub(super) struct FirstSettings {
 }
 
 impl FirstSettings {
-    /// Returns the task of a server that was just elected.
+    /// Creates the task for a newly elected leader.
     pub(super) fn new(config: &Config) -> Self {
         Self { wanted: config.autopilot.clone(), due: None }
     }
 
-    /// Checks whether the store has settings. `caught_up` says whether all entries of earlier terms are applied.
+    /// Checks whether the store has settings. `caught_up` indicates that all entries of earlier terms are applied.
     pub(super) fn observe(&mut self, now: Instant, caught_up: bool, store: &Store) {
         if self.wanted.is_none() || !caught_up {
             return;
@@ -40,7 +40,7 @@ impl FirstSettings {
         self.due
     }
 
-    /// Returns the command that sets them, once it is due.
+    /// Returns the command that stores the initial settings, if it is due.
     pub(super) fn poll_command(&mut self, now: Instant) -> Option<Command> {
         self.due.filter(|due| *due <= now)?;
         self.due = Some(now + RETRY);
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_cluster_without_settings_gets_those_of_the_configuration() {
+    fn configured_settings_apply_only_to_a_cluster_without_settings() {
         let wanted = Autopilot { cleanup_dead_servers: false, ..Autopilot::default() };
         let address = "10.0.0.1:8300".parse().unwrap();
         let config = Config { autopilot: Some(wanted), ..Config::new(crate::id::PeerId::default(), "a", address) };

@@ -1,4 +1,5 @@
-//! The leader's part in key history: deciding whether commands need stamps, and pruning by age.
+//! The leader task for key history. It decides whether commands must be stamped with their time and author, and it
+//! prunes old versions.
 
 use super::Leadership;
 use crate::config::Config;
@@ -6,20 +7,21 @@ use crate::id::Index;
 use crate::state::store::{Command, Store, history};
 use crate::time::{Duration, Instant};
 
-/// The shortest time between two prune commands.
+/// The minimum interval between two prune commands.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// The longest sleep, after which the task reads the time of day again.
+/// The maximum time that the task sleeps before it reads the wall-clock time again.
 const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
 
-/// The leader's task.
+/// The state of the leader's key history task.
 #[derive(Debug, Default)]
 pub(super) struct HistoryTask {
-    /// Whether history is on, or an entry that is not applied yet may turn it on.
+    /// Whether commands need stamps. They do if history is enabled, or if an entry that is not applied yet may enable
+    /// it.
     is_stamping: bool,
-    /// The log index of the last entry of this term that enables history.
+    /// The log index of the most recent entry that enables history. Only entries from this term count.
     enabled_at: Index,
-    /// The next prune command: when it is due, and the time of day at that instant.
+    /// The due time of the next prune command, as a monotonic instant and as wall-clock time.
     due: Option<(Instant, Duration)>,
     not_before: Instant,
 }
@@ -52,7 +54,8 @@ impl Leadership {
         self.tasks.as_ref().is_some_and(|tasks| tasks.history.is_stamping)
     }
 
-    /// Records that the log entry at `index` enables history. The entries after it need stamps before it is applied.
+    /// Records that the log entry at `index` enables history. Later entries need stamps even before that entry is
+    /// applied.
     pub(in crate::agent) fn note_history_enabled(&mut self, index: Index) {
         if let Some(tasks) = &mut self.tasks {
             (tasks.history.is_stamping, tasks.history.enabled_at) = (true, index);

@@ -1,13 +1,14 @@
-//! Runs the expiry clock, and deletes keys whose TTL has ended.
+//! Runs the expiry clock and deletes keys whose TTL has elapsed. The expiry clock is a replicated clock that leaders
+//! advance by writing readings to the log.
 //!
-//! A key never expires early because the expiry clock never advances by more than the real time between two of its readings in
-//! the log:
+//! A key never expires early. Between two readings in the log, the expiry clock never advances by more than the real
+//! time that has passed:
 //!
-//! - Every server remembers when it applied the latest reading. The reading was taken before that moment, so a new leader can continue
-//!   from there. An election loses no time.
+//! - Every server remembers when it applied the latest reading. The reading was taken before that moment, so a new
+//!   leader can safely continue from there. No time is lost in an election.
 //! - Elapsed time is measured on the monotonic clock and reduced by the permitted clock drift.
-//! - A server that restarts does not know for how long it was down, and counts that time as zero. The leader writes a reading at
-//!   regular intervals, so that a restart of all servers loses little more than the downtime.
+//! - A restarted server does not know how long it was down, and counts that time as zero. The leader writes a reading
+//!   at regular intervals, so a restart of all servers delays expiry by little more than the downtime.
 
 use crate::id::Index;
 use crate::state::store::expiry::{self, Stamp};
@@ -17,29 +18,30 @@ use crate::time::{Duration, Instant};
 /// The maximum number of keys that one log entry deletes.
 const BATCH: u32 = 1000;
 
-/// The minimum time between two batches, which leaves the log to clients' writes.
+/// The minimum interval between two batches of deletions, which leaves capacity in the log for client writes.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// The time after which a command that was not applied is proposed again.
+/// The retry interval for a command that was proposed but not applied.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The maximum time between two readings in the log while any key has a TTL.
+/// The maximum interval between two clock readings in the log. It applies while any key has a TTL.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A server's view of the expiry clock.
 #[derive(Debug, Default)]
 pub(super) struct KeyExpiry {
-    /// A reading of the expiry clock, and a local time at which the clock had reached it.
+    /// A reference point for the expiry clock, as `(reading, local time)`. The expiry clock had already reached the
+    /// reading at that local time.
     anchor: (Duration, Instant),
-    /// [`Store::restored_at`] when the store was last observed.
+    /// The value of [`Store::restored_at`] when the store was last observed.
     restored_at: Index,
-    /// The index of the last reading that the store had then.
+    /// The log index of the latest clock reading, as last observed in the store.
     changed: Index,
     /// The permitted clock drift in percent.
     drift: u32,
-    /// Whether this server leads and has applied the readings of all earlier leaders.
+    /// Whether this server is the leader and has applied the readings of all earlier leaders.
     is_running: bool,
-    /// The reading of the last proposed command and the time of the proposal.
+    /// The last proposed clock reading, and when it was proposed.
     proposed: Option<(Duration, Instant)>,
     due: Option<Instant>,
 }
@@ -52,10 +54,12 @@ impl KeyExpiry {
         self.due = None;
     }
 
-    /// Observes the store after a batch. `leads` is true if this server leads and has applied all entries of earlier terms.
+    /// Observes the store after a batch. `leads` is true if this server is the leader and has applied all entries of
+    /// earlier terms.
     pub(super) fn observe(&mut self, now: Instant, store: &Store, leads: bool, drift: u32) {
         let clock = store.expiry_clock();
-        // A running leader sees only its own readings. Restarting from those would lose the time that each took to commit.
+        // While the clock is running, all new readings come from this leader. Moving the anchor to such a reading would
+        // lose the time that it took to commit.
         if store.restored_at() != self.restored_at || clock.changed != self.changed && !self.is_running {
             self.anchor = (clock.time, now);
             self.proposed = None;
@@ -71,10 +75,11 @@ impl KeyExpiry {
         });
     }
 
-    /// Returns the start of the TTL of a key that is written now, or `None` if the clock is not running yet.
+    /// Returns the TTL start time for a key that is written now. Returns `None` if the expiry clock is not running yet.
     pub(super) fn stamp(&mut self, now: Instant) -> Option<Stamp> {
         if !self.is_running {
-            // The TTL starts at the store's clock, so the time before the write must not be added later.
+            // The TTL starts at the store's current reading, so the time that passed before this write must not be
+            // counted later.
             self.anchor.1 = now;
             return None;
         }
@@ -82,10 +87,11 @@ impl KeyExpiry {
         Some(Stamp { clock: self.anchor.0.saturating_add(elapsed), restored_at: self.restored_at })
     }
 
-    /// Returns a local time at which the clock has reached `reading`.
+    /// Converts an expiry clock reading to local time. The expiry clock will have reached `reading` by the returned
+    /// time.
     fn time_of(&self, reading: Duration) -> Instant {
         let wait = reading.saturating_sub(self.anchor.0).saturating_mul(100 + self.drift) / 100;
-        // Both divisions round down.
+        // Add a microsecond because the divisions here and in `stamp` both round down.
         self.anchor.1 + wait + Duration::from_micros(1)
     }
 
@@ -124,7 +130,8 @@ mod tests {
         store.apply(store.index().next(), Command::Expiry(Box::new(expiry::Command::Put { put, lifetime, stamp })));
     }
 
-    /// Leads from `now` on until no key is left. Returns the time in milliseconds, and the number of commands.
+    /// Runs the task as the leader from `now` until no key is left. Returns the final time in milliseconds and the
+    /// number of commands.
     fn lead(task: &mut KeyExpiry, store: &mut Store, mut now: Instant) -> (u128, usize) {
         let mut commands = 0;
         task.observe(now, store, true, DRIFT);
@@ -139,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_continues_from_the_reading_that_it_applied_as_a_follower() {
+    fn new_leader_continues_from_the_last_applied_reading() {
         let (mut task, mut store) = (KeyExpiry::default(), Store::default());
         put(&mut store, "a".into(), 100, Some(Stamp { clock: Duration::from_secs(900), restored_at: Index(0) }));
         task.observe(at(1000), &store, false, DRIFT);
@@ -148,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_before_the_clock_runs_gets_its_full_ttl() {
+    fn write_before_the_clock_starts_gets_its_full_ttl() {
         let (mut task, mut store) = (KeyExpiry::default(), Store::default());
         let stamp = task.stamp(at(50_000));
         task.observe(at(50_000), &store, true, DRIFT);

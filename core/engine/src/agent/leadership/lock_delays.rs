@@ -1,8 +1,8 @@
-//! Timers of lock delays, by this server's clock.
+//! The timers for lock delays, measured on this server's clock.
 //!
-//! The store knows which keys are delayed and for how long ([`crate::store::Delay`]); every server measures that from
-//! when it learnt of it, be it from the log or from a snapshot. So whoever comes to lead makes a client wait at least
-//! as long as the delay is, however often leaders change.
+//! The store records which keys are delayed and for how long ([`crate::store::Delay`]). Each server starts its timer
+//! when it learns of a delay, from either the log or a snapshot. Clients therefore wait for at least the full delay, no
+//! matter which server is the leader or how often the leader changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,31 +11,36 @@ use crate::id::Index;
 use crate::state::store::{Command, Delay, Store};
 use crate::time::{Duration, Instant};
 
-/// The most delays that one entry of the log removes.
+/// The maximum number of delayed keys that one log entry releases.
 const MAX_KEYS_PER_COMMAND: usize = 256;
 
-/// The time after which a removal that did not take place is tried again: the log may have had no room, or the store
-/// may not have settled the keys.
+/// The retry interval for a removal that had no effect. A removal can fail because the log has no space, or because the
+/// store is still applying a large change to the keys.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// The lock delays, and the times at which their keys may be locked again. Invariant: `due` holds the pairs of `until`.
+/// The lock delays and their end times. A key may be locked again once its delay ends. `due` holds the same pairs as
+/// `until`, ordered by time.
 #[derive(Debug, Default)]
 pub(crate) struct LockDelays {
     until: BTreeMap<Delay, Instant>,
     due: BTreeSet<(Instant, Delay)>,
-    /// The visible index up to which all delays are known.
+    /// The store's visible index at the last observation. All delays up to this index have been observed.
     observed: Index,
-    /// The time before which nothing more is removed: the last command is on its way.
+    /// The earliest time of the next removal command. This keeps a second command from being proposed while one is in
+    /// flight.
     next_command: Instant,
 }
 
 impl LockDelays {
-    /// Starts the timers of new delays, and drops those that have ended.
+    /// Starts timers for new delays, and drops the timers of delays that have ended.
     pub(crate) fn observe(&mut self, now: Instant, store: &Store) {
-        for delay in store.delays_since(self.observed) {
-            let until = now + delay.length;
-            self.until.insert(delay, until);
-            self.due.insert((until, delay));
+        // This runs after every batch, and even an empty range takes time to set up.
+        if store.has_delays() {
+            for delay in store.delays_since(self.observed) {
+                let until = now + delay.length;
+                self.until.insert(delay, until);
+                self.due.insert((until, delay));
+            }
         }
         self.observed = store.visible_index();
         while let Some((until, delay)) = self.due.first().copied()
@@ -47,12 +52,12 @@ impl LockDelays {
         }
     }
 
-    /// Records that the last command was applied.
+    /// Records that the last removal command was applied.
     pub(crate) fn note_ended(&mut self, now: Instant) {
         self.next_command = now;
     }
 
-    /// Returns whether a key is in its lock delay.
+    /// Returns whether a key's lock delay is active.
     pub(crate) fn is_delayed(&self, now: Instant, store: &Store, key: &Key) -> bool {
         store.lock_delay(key).is_some_and(|delay| self.until.get(&delay).is_none_or(|until| now < *until))
     }
@@ -62,8 +67,8 @@ impl LockDelays {
         self.due.first().map(|(until, _)| (*until).max(self.next_command))
     }
 
-    /// Returns the next command of a leader, which removes delays that are over. One comes after the other, as a
-    /// session may have held very many keys.
+    /// Returns the leader's next command to remove expired delays. The commands are sent one at a time, because a
+    /// session may have held a very large number of keys.
     pub(crate) fn poll_command(&mut self, now: Instant, store: &Store) -> Option<Command> {
         if self.poll_timeout().is_none_or(|due| now < due) {
             return None;
@@ -89,7 +94,8 @@ mod tests {
         store.apply(store.index().next(), command.into()).response.expect("it can be applied");
     }
 
-    /// A store with keys that were held by a session that has ended, and the first of them.
+    /// Builds a store with `keys` delayed keys: a session locks them and then ends. Returns the store and the first
+    /// key.
     fn delayed(keys: usize) -> (Store, Key) {
         let mut store = Store::default();
         let node = Node { name: "n".to_owned(), address: "x".to_owned(), ..Node::default() };
@@ -102,7 +108,7 @@ mod tests {
         Key::from(format!("k{n}"))
     }
 
-    /// Another session locks so many keys, and ends.
+    /// Creates a session, locks `keys` keys with it, and destroys it.
     fn delay_again(store: &mut Store, keys: usize) {
         let (id, lock_delay) = (SessionId(uuid::Uuid::from_u128(1)), Duration::from_secs(15));
         let behavior = Behavior::Delete;
@@ -114,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delay_lasts_from_when_it_was_learnt_of_and_is_then_removed() {
+    fn delay_starts_when_observed_and_is_removed_when_it_ends() {
         let (mut store, key) = delayed(1);
         let mut delays = LockDelays::default();
         assert!(delays.is_delayed(Instant::from_millis(1 << 40), &store, &key), "not measured yet");
@@ -135,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn many_delays_are_removed_one_command_after_the_other() {
+    fn many_delays_are_removed_one_command_at_a_time() {
         let (mut store, _) = delayed(MAX_KEYS_PER_COMMAND + 1);
         let mut delays = LockDelays::default();
         delays.observe(Instant::ZERO, &store);
@@ -155,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_delay_of_the_same_key_begins_anew() {
+    fn new_delay_for_the_same_key_restarts_the_timer() {
         let (mut store, key) = delayed(1);
         let mut delays = LockDelays::default();
         delays.observe(Instant::ZERO, &store);
@@ -167,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn delays_begin_at_once_although_the_store_writes_them_step_by_step() {
+    fn delays_start_immediately_even_if_written_incrementally() {
         let (mut store, key) = delayed(1);
         store.sweep(kv::Sweeping { large_change: 10, rows: 1 });
         delay_again(&mut store, 20);

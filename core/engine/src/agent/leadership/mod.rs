@@ -1,7 +1,7 @@
-//! The leader's background tasks, and the timers of lock delays.
+//! The leader's background tasks, and the timers for lock delays and key expiry.
 //!
-//! [`LeaderTasks`] exist only while this server leads. A task names commands, which then go through the log like any
-//! client's; a leader that loses its leadership midway leaves nothing undone that its successor would not do.
+//! [`LeaderTasks`] exists only while this server is the leader. A task produces commands, which go through the log like
+//! any client's write. If a leader loses its leadership partway through a task, its successor finishes the work.
 
 mod autopilot;
 mod bootstrap_tokens;
@@ -56,7 +56,7 @@ use crate::rules::acl::Authority;
 use crate::state::store::{Command, SessionTopic, Store, StoreChange, Topic, expiry};
 use crate::time::Instant;
 
-/// The known leader, and the leader's tasks if it is this server.
+/// The currently known leader, and the leader's tasks if this server is the leader.
 #[derive(Debug, Default)]
 pub(super) struct Leadership {
     known: KnownLeader,
@@ -65,7 +65,7 @@ pub(super) struct Leadership {
     key_expiry: KeyExpiry,
 }
 
-/// The leader and term on which open calls rely.
+/// The leader and term that the open calls rely on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct KnownLeader {
     pub(super) term: Term,
@@ -73,12 +73,12 @@ pub(super) struct KnownLeader {
     pub(super) is_us: bool,
 }
 
-/// An entry that reconciliation wants in the log.
+/// A log entry that reconciliation wants to propose.
 #[derive(Debug, PartialEq)]
 pub(super) enum Proposal {
-    /// A correction of the catalog.
+    /// A correction to the catalog.
     Command(Box<Command>),
-    /// A change of raft's members, on account of this member of the pool.
+    /// A raft membership change for the named gossip member.
     Change { member: String, change: Change },
 }
 
@@ -96,7 +96,7 @@ impl Leadership {
         (before != known).then_some(known)
     }
 
-    /// Starts the leader's tasks. `needed_by_log` is the version of the protocol that the unapplied entries need.
+    /// Starts the leader's tasks. `needed_by_log` is the protocol version that the unapplied log entries require.
     pub(super) fn become_leader(&mut self, cx: &Context, needed_by_log: Protocol) {
         self.tasks = Some(LeaderTasks::new(&cx.config, needed_by_log, cx.now));
         self.key_expiry.stop();
@@ -108,9 +108,11 @@ impl Leadership {
         self.key_expiry.stop();
     }
 
-    /// Updates lock delays and tasks from the store. `protocol_of` returns the newest version of the protocol that a
-    /// server knows, if it was heard lately. Returns an upgrade and built-in tokens that are due, which cannot wait for
-    /// the next batch: the clients of a new cluster wait for them.
+    /// Updates the lock delays and the tasks from the store. `protocol_of` returns the newest protocol version that a
+    /// server supports, if the server was heard from recently.
+    ///
+    /// Returns any commands that upgrade the protocol or create the built-in tokens. These commands must not wait for
+    /// the next batch, because a new cluster's clients are waiting for them.
     pub(super) fn observe(
         &mut self,
         cx: &Context,
@@ -128,7 +130,8 @@ impl Leadership {
         tasks.upgrade.poll_command(cx.now).into_iter().chain(tokens).collect()
     }
 
-    /// Finds out whether this leader can commit, and reports a change. `is_disk_full` is about its own disk.
+    /// Determines whether this leader can commit, and reports any change. `is_disk_full` refers to the leader's own
+    /// disk.
     pub(super) fn observe_commits(
         &mut self,
         cx: &mut Context,
@@ -138,7 +141,7 @@ impl Leadership {
     ) {
         let Some(LeaderTasks { commits, .. }) = &mut self.tasks else { return };
         commits.observe(cx.now, &cx.config, raft, pool, is_disk_full);
-        // A single server has reported its full disk already.
+        // Skip the event in a single-server cluster with a full disk, because that disk has already been reported.
         if let Some(event) = commits.poll_event().filter(|_| !is_disk_full || raft.members.voter_count() > 1) {
             cx.notify(Notice::Servers(event));
         }
@@ -156,7 +159,8 @@ impl Leadership {
         self.tasks.as_ref()?.commits.failure()
     }
 
-    /// Returns the reason why the entries in this leader's log are not committed, once they have waited long enough.
+    /// Returns the reason why this leader cannot commit its pending entries. Returns `None` until the entries have
+    /// waited for an election timeout.
     pub(super) fn failure_of_pending(&self, config: &Config) -> Option<&CommitFailure> {
         self.tasks.as_ref()?.commits.failure_of_pending(config)
     }
@@ -166,20 +170,20 @@ impl Leadership {
         self.tasks.as_ref().is_some_and(|tasks| tasks.commits.should_step_aside(config, raft))
     }
 
-    /// Returns whether this server leads and serves calls. Until then, clients know of no leader.
+    /// Returns whether this server is the leader and is ready to serve calls. Until it is ready, clients see no leader.
     pub(super) fn is_ready(&self) -> bool {
         self.tasks.as_ref().is_some_and(|tasks| tasks.is_ready)
     }
 
-    /// Returns the next command that is due. It need not reach the log: its task, or the next leader, finds it due
-    /// again.
+    /// Returns the next command that is due. It is safe to drop the command, because either its task or the next leader
+    /// will produce it again.
     pub(super) fn poll_command(&mut self, now: Instant, is_leader: bool, store: &Store) -> Option<Command> {
         let ended_delays = if is_leader { self.lock_delays.poll_command(now, store) } else { None };
         let expired_keys = || if is_leader { self.key_expiry.poll_command(now) } else { None };
         ended_delays.or_else(expired_keys).or_else(|| self.tasks.as_mut()?.poll_command(now))
     }
 
-    /// Reports servers whose build is too old, and returns the change of raft's members that autopilot wants.
+    /// Returns the membership change that autopilot wants to make, if any. Also reports servers whose build is too old.
     pub(super) fn poll_change(
         &mut self,
         cx: &mut Context,
@@ -197,8 +201,8 @@ impl Leadership {
         tasks.autopilot.poll_change(&AutopilotContext { now, config, raft, settings, pool_view, commits })
     }
 
-    /// Returns the proposals that bring raft's members and the catalog in line with the pool. All that is committed
-    /// must be applied. [`handle_proposed`](Self::handle_proposed) takes the result of each.
+    /// Returns the proposals that reconcile the raft configuration and the catalog with the gossip pool. All committed
+    /// entries must have been applied. Pass the result of each proposal to [`handle_proposed`](Self::handle_proposed).
     pub(super) fn reconcile(
         &mut self,
         cx: &mut Context,
@@ -224,19 +228,19 @@ impl Leadership {
         proposals
     }
 
-    /// Records where a proposal stands in the log, or why it was refused.
+    /// Records a proposal's position in the log, or the reason why it was rejected.
     pub(super) fn handle_proposed(&mut self, now: Instant, proposal: Proposal, result: Result<Position, ChangeError>) {
         let Some(LeaderTasks { reconcile, .. }) = &mut self.tasks else { return };
         match (proposal, result) {
             (_, Ok(position)) => reconcile.note_proposed(position.index),
             (Proposal::Command(_), Err(_)) => reconcile.note_not_proposed(now),
-            // The member stays due.
+            // The member stays in the `due` set, so the change is retried later.
             (Proposal::Change { .. }, Err(ChangeError::TooSoon | ChangeError::NotLeader)) => {}
             (Proposal::Change { member, .. }, Err(_)) => reconcile.note_refused(member),
         }
     }
 
-    /// Records that a member of the pool has come, gone or changed, or is forgotten.
+    /// Records that a gossip member has joined, left, changed or been reaped.
     pub(super) fn note_member(&mut self, cx: &Context, member: &Member, is_reaped: bool) {
         let Some(tasks) = &mut self.tasks else { return };
         if is_reaped {
@@ -247,8 +251,8 @@ impl Leadership {
         }
     }
 
-    /// Completes a command that is about to be proposed. `caller` is the agent that asked for it, if one did. Fails for the
-    /// registration of a node that has the ID of another live agent.
+    /// Completes a command before it is proposed. `caller` is the agent that requested the command, if any. A node
+    /// registration fails if its ID belongs to a different live agent.
     pub(super) fn complete_command(
         command: &mut Command,
         caller: Option<PeerId>,
@@ -263,7 +267,7 @@ impl Leadership {
             let id = &node.id;
             return Err(Error::BadDefinition(format!("node ID {id} belongs to a live agent with another name")));
         }
-        // This adds a check to the node, so the caller needs the permission for that.
+        // This adds a check to the node, so the caller needs write permission for the node.
         if authority.may_write_node(&node.name) {
             reconcile::mark_as_member(registration, caller, gossip, store);
         }
@@ -279,7 +283,8 @@ impl Leadership {
         }
     }
 
-    /// Inspects a command before it is applied, to notice a late registration by an agent that has left.
+    /// Inspects a command before it is applied. This detects a delayed registration from an agent that has already
+    /// left.
     pub(super) fn note_command(&mut self, cx: &Context, gossip: &Gossip, command: &Command) {
         let (Command::Register(registration), Some(tasks)) = (command.as_unstamped(), &mut self.tasks) else { return };
         if gossip.member(&registration.node.name).is_some_and(|member| member.status() == Status::Left) {
@@ -287,7 +292,7 @@ impl Leadership {
         }
     }
 
-    /// Starts and stops the timers of the sessions that a change concerns.
+    /// Starts or stops the timers of the sessions that a change affects.
     pub(super) fn observe_change(&mut self, now: Instant, store: &Store, change: &StoreChange) {
         let Some(LeaderTasks { session_timers, .. }) = &mut self.tasks else { return };
         match change {
@@ -297,24 +302,25 @@ impl Leadership {
         }
     }
 
-    /// Renews a session. The caller has made certain that this server leads.
+    /// Renews a session. The caller must have confirmed that this server is the leader.
     pub(super) fn renew(&mut self, now: Instant, store: &Store, id: &str) -> Reply {
         let unknown = || Error::NoSuchSession(id.to_owned());
         let session = store.session(id.parse()?).ok_or_else(unknown)?;
-        // Without tasks we have just been elected: every session is about to get its full time.
+        // If there are no tasks, this server was just elected, and every session is about to get its full TTL.
         let is_alive = self.tasks.as_mut().is_none_or(|tasks| tasks.session_timers.renew(now, session));
         if is_alive { Ok(Response::Renewed(session.clone())) } else { Err(unknown()) }
     }
 
-    /// Gathers a coordinate, which goes into the log with all others of the next seconds. If we lose it, the agent soon
-    /// sends it again. Returns false if we have just been elected, and gather nothing yet.
+    /// Queues a coordinate for the next batched log entry. Losing a coordinate is harmless, because its agent soon
+    /// sends another. Returns `false` if this server was just elected and has not started batching yet.
     pub(super) fn gather_coordinate(&mut self, now: Instant, update: &NodeCoordinate) -> bool {
         let Some(tasks) = &mut self.tasks else { return false };
         tasks.coordinates.gather(now, update.clone());
         true
     }
 
-    /// Reports the events of the token tasks, and returns the next request to the primary datacenter if it is due.
+    /// Returns the next replication request for the primary datacenter, if one is due. Also reports the events of the
+    /// token tasks.
     pub(super) fn poll_replication(&mut self, cx: &mut Context, store: &Store) -> Option<Call> {
         let tasks = self.tasks.as_mut()?;
         while let Some(event) = tasks.token_copies.poll_event().or_else(|| tasks.bootstrap_tokens.poll_event()) {
@@ -323,19 +329,20 @@ impl Leadership {
         tasks.token_copies.poll_call(cx.now, store)
     }
 
-    /// Handles the primary datacenter's reply to that request.
+    /// Handles the primary datacenter's reply to a token replication request.
     pub(super) fn handle_replication(&mut self, now: Instant, store: &Store, reply: Reply) {
         if let Some(tasks) = &mut self.tasks {
             tasks.token_copies.handle_reply(now, store, reply);
         }
     }
 
-    /// Returns the state of token replication, if this server leads.
+    /// Returns the status of token replication, or `None` if this server is not the leader.
     pub(super) fn token_replication(&self, now: Instant) -> Option<Replication> {
         self.tasks.as_ref().map(|tasks| tasks.token_copies.status(now))
     }
 
-    /// Returns the health of the servers, if this one leads. `term_at` returns the term of an entry of the log.
+    /// Returns the health of the servers, or `None` if this server is not the leader. `term_at` returns the term of a
+    /// log entry.
     pub(super) fn health(
         &self,
         cx: &Context,
@@ -366,13 +373,14 @@ struct LeaderTasks {
     token_copies: TokenCopies,
     token_expiry: TokenExpiry,
     history: HistoryTask,
-    /// Whether the store has all entries of earlier terms, this server's node, the built-in tokens and the newest
-    /// possible protocol.
+    /// Whether the leader is ready to serve. This requires two things. First, the store must contain all entries of
+    /// earlier terms, this server's node and the built-in tokens. Second, the newest possible protocol version must be
+    /// active.
     is_ready: bool,
 }
 
 impl LeaderTasks {
-    /// Returns the tasks of a server that was just elected.
+    /// Creates the tasks for a newly elected leader.
     fn new(config: &Config, needed_by_log: Protocol, now: Instant) -> Self {
         Self {
             autopilot: Autopilot::new(now),
@@ -419,11 +427,12 @@ impl LeaderTasks {
         self.history.observe(now, &cx.config, store);
         self.reaper.observe(now, store);
         self.restoration.observe(now, store);
-        // With a full disk these entries cannot be written, and reads are served without them.
-        let is_there =
-            || store.node(&cx.config.name).is_some() && self.bootstrap_tokens.are_there() && self.upgrade.is_settled();
+        // The node, the built-in tokens and the upgrade cannot be written if the disk is full. In that case, serve
+        // reads without them.
+        let has_initial_entries =
+            || store.node(&cx.config.name).is_some() && self.bootstrap_tokens.all_exist() && self.upgrade.is_settled();
         let is_full = is_full || self.commits.failure().is_some();
-        self.is_ready = self.is_ready || caught_up && (is_full || is_there());
+        self.is_ready = self.is_ready || caught_up && (is_full || has_initial_entries());
     }
 
     /// Returns when the next task is due.
@@ -442,7 +451,7 @@ impl LeaderTasks {
             self.token_expiry.poll_timeout(),
             self.history.poll_timeout(),
         ];
-        due.into_iter().flatten().min().into_iter().chain([self.reconcile.poll_timeout()]).min()
+        Some(due.into_iter().fold(self.reconcile.poll_timeout(), |next, due| due.map_or(next, |due| due.min(next))))
     }
 
     /// Returns the next command that is due.

@@ -1,7 +1,8 @@
-//! Reaping of tombstones.
+//! The leader task that reaps (removes) old tombstones.
 //!
-//! A deletion is remembered so that a client that waits with an older index hears of it, and so that no index runs
-//! backwards. After a while (Consul's 15 minutes, longer than any query may block) nobody can still wait for it.
+//! A tombstone records a deletion. It lets a blocking query with an older index see the deletion, and it keeps indexes
+//! from going backwards. As in Consul, tombstones are kept for 15 minutes. No query may block that long, so no client
+//! can still be waiting for the deletion afterwards.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use crate::id::Index;
 use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
-/// Deletions are gathered into this many steps of their lifetime, so that one command reaps many.
+/// The number of time buckets per tombstone TTL. Bucketing lets one command reap many tombstones.
 const STEPS: u32 = 30;
 
 /// The schedule for reaping tombstones.
@@ -18,9 +19,9 @@ const STEPS: u32 = 30;
 #[derive(Debug)]
 pub(super) struct Reaper {
     ttl: Duration,
-    /// The last deletion that is accounted for.
+    /// The index of the newest deletion that has been scheduled.
     seen: Index,
-    /// By deadline: the last deletion that is due then.
+    /// The reaping deadlines. Each value is the index of the newest deletion to reap at that deadline.
     due: BTreeMap<Instant, Index>,
 }
 
@@ -29,7 +30,7 @@ impl Reaper {
         Self { ttl, seen: Index(0), due: BTreeMap::new() }
     }
 
-    /// Schedules new tombstones.
+    /// Schedules new tombstones for reaping.
     pub(super) fn observe(&mut self, now: Instant, store: &Store) {
         if let Some(newest) = store.newest_tombstone().filter(|newest| *newest > self.seen) {
             self.seen = newest;
@@ -37,7 +38,7 @@ impl Reaper {
         }
     }
 
-    /// Returns the end of the step in which a deletion of now is due.
+    /// Returns the reaping deadline for a deletion made at `now`, rounded up to the end of its time bucket.
     fn deadline(&self, now: Instant) -> Instant {
         let step = u64::try_from((self.ttl / STEPS).as_nanos()).unwrap_or(u64::MAX).max(1);
         let due = (now + self.ttl).as_nanos();
@@ -80,7 +81,7 @@ mod tests {
         assert!(due >= Instant::from_millis(902_000) && due <= Instant::from_millis(932_000), "{due}");
         assert_eq!(reaper.poll_command(due - Duration::from_nanos(1)), None);
         assert_eq!(reaper.poll_command(due), Some(Command::ReapTombstones { up_to: Index(4) }));
-        // Until the command is applied the tombstone is still there, and is not counted twice.
+        // The tombstone still exists until the command is applied, but must not be scheduled twice.
         reaper.observe(due, &store);
         assert_eq!(reaper.poll_timeout(), None);
     }

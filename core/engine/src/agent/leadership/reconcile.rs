@@ -1,12 +1,13 @@
-//! Reconciliation of raft's members and the catalog with the gossip pool.
+//! The leader task that reconciles the raft configuration and the catalog with the gossip pool.
 //!
-//! A live server of this datacenter joins raft as a non-voter, and one that has left is removed. Autopilot decides
-//! about failed ones. In the catalog, a live agent has a node with a passing check, and a server has its service. The
-//! check of a failed agent is critical. The node of an agent that has left or was reaped is deregistered.
+//! A live server in this datacenter is added to raft as a non-voter, and a server that has left is removed. Autopilot
+//! handles failed servers. In the catalog, each live agent has a node with a passing check, and each server also has
+//! the `consul` service. A failed agent's check is set to critical. If an agent has left or was reaped, its node is
+//! deregistered.
 //!
-//! Only differences are proposed, so a quiet cluster writes nothing. A member is checked when it changes, and all are
-//! in a full pass once a minute. A pass waits until the proposals of the last one are applied. A correction that had no
-//! effect is not repeated before the next full pass.
+//! The task proposes only the differences, so an idle cluster writes nothing. A member is checked whenever it changes,
+//! and a full pass checks all members once a minute. A pass starts only after the proposals of the previous pass are
+//! applied. If a correction had no effect, it is not repeated until the next full pass.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,57 +25,59 @@ use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
 /// The interval between two full passes.
-const FULL_EVERY: Duration = Duration::from_secs(60);
+const FULL_PASS_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The time for which an agent must be absent from the pool before its node is deregistered, unless this leader saw it
-/// reaped. A pool takes time to reconnect.
+/// How long an agent must be absent from the pool before its node is deregistered. The delay gives a partitioned pool
+/// time to reconnect. There is no delay if this leader saw gossip reap the agent.
 const MISSING_FOR: Duration = Duration::from_secs(120);
 
-/// The delay of a full pass after a correction could not be proposed.
+/// The delay before the next full pass, if a correction could not be proposed.
 const SOON: Duration = Duration::from_secs(5);
 
-/// The delay of a full pass while proposals are not applied.
+/// The delay before a full pass is retried while earlier proposals are still unapplied.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The most commands of one pass.
-const AT_ONCE: usize = 128;
+/// The maximum number of commands in one pass.
+const MAX_COMMANDS_PER_PASS: usize = 128;
 
-/// The consequence of a difference between the pool and the replicated state.
+/// The action that resolves a difference between the pool and the replicated state.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Correction {
-    /// The catalog is to be changed.
+    /// Change the catalog.
     Command(Box<Command>),
-    /// Raft's members are to be changed, on account of this member of the pool.
+    /// Change the raft configuration for the named gossip member.
     Change(String, Change),
-    /// This server is not added, as it and another one are both in bootstrap mode. Reported once.
+    /// Report once that the named server cannot be added, because both it and another server are in bootstrap mode.
     SecondBootstrap(String),
-    /// This server is not added, as it does not know the protocol in force. Reported once.
+    /// Report, once, that a server cannot be added because it does not support the active protocol version.
     TooOld {
-        /// Its name.
+        /// The server's name.
         name: String,
-        /// The newest version that it knows.
+        /// The newest version that the server supports.
         knows: Protocol,
     },
 }
 
-/// The progress of reconciliation.
+/// The state of reconciliation.
 #[derive(Debug)]
 pub(super) struct Reconcile {
     next_full: Instant,
-    /// The members to check, by name.
+    /// The names of the members to check.
     due: BTreeSet<String>,
     /// The index of the last proposal.
     proposed: Index,
-    /// The last command for each member. One that is wanted again has had no effect.
+    /// The last command that was proposed for each member. If the same command is needed again, the earlier attempt had
+    /// no effect.
     tried: BTreeMap<String, Command>,
-    /// The members for which raft has refused a change for good.
+    /// The members whose membership change was rejected by raft. Only rejections that a plain retry would not fix are
+    /// recorded.
     refused: BTreeSet<String>,
-    /// Nodes whose agents are missing in the pool, and since when.
+    /// The nodes whose agents are missing from the pool. Each value is the time when the agent went missing.
     missing: BTreeMap<String, Instant>,
     /// Members that were reaped in this term, with their IDs if they were servers.
     reaped: BTreeMap<String, Option<PeerId>>,
     reported: BTreeSet<String>,
-    /// The last restoration that we know of. It brings another catalog.
+    /// The index of the last known restore. A restore replaces the catalog, so it triggers a full pass.
     restored_at: Option<Index>,
 }
 
@@ -85,14 +88,14 @@ pub(super) struct ReconcileContext<'a> {
     pub(super) raft: &'a RaftView<'a>,
     pub(super) gossip: &'a Gossip,
     pub(super) store: &'a Store,
-    /// The version of the protocol that a server must know to be added.
+    /// The protocol version that a server must support to be added.
     pub(super) needed: Protocol,
 }
 
 impl Reconcile {
     pub(super) fn new(now: Instant) -> Self {
         Self {
-            next_full: now + FULL_EVERY,
+            next_full: now + FULL_PASS_INTERVAL,
             due: BTreeSet::new(),
             proposed: Index(0),
             tried: BTreeMap::new(),
@@ -104,37 +107,37 @@ impl Reconcile {
         }
     }
 
-    /// Schedules a member that has changed.
+    /// Schedules a check of a member that has changed.
     pub(super) fn note_member(&mut self, name: &str) {
         self.due.insert(name.to_owned());
         self.reaped.remove(name);
-        // It may have blocked a change for another member, such as by its address.
+        // This member may have been blocking a change for another member, for example by holding its address.
         self.due.append(&mut self.refused);
     }
 
-    /// Records that a member that was gone is forgotten; it was this server, if it was one.
+    /// Records that gossip has reaped a member. `server` is the member's ID if it was a server.
     pub(super) fn note_reaped(&mut self, name: &str, server: Option<PeerId>) {
         self.note_member(name);
         self.reaped.insert(name.to_owned(), server);
     }
 
-    /// Records that something that was due is in the log, at this index.
+    /// Records that a correction was proposed at this log index.
     pub(super) fn note_proposed(&mut self, index: Index) {
         self.proposed = self.proposed.max(index);
     }
 
-    /// Schedules a full pass soon, as a correction could not be proposed.
+    /// Schedules an early full pass because a correction could not be proposed.
     pub(super) fn note_not_proposed(&mut self, now: Instant) {
         self.next_full = self.next_full.min(now + SOON);
     }
 
-    /// Schedules a full pass soon, as the node of a member that has left was registered. Either the registration came
-    /// late, or the agent is back and gossip reports that first.
+    /// Schedules an early full pass after a node was registered for a member that has left. Either the registration was
+    /// delayed, or the agent has returned. If the agent has returned, gossip reports that before the pass runs.
     pub(super) fn note_stale_registration(&mut self, now: Instant) {
         self.next_full = self.next_full.min(now + SOON);
     }
 
-    /// Records that a change of raft's members cannot be made, and that time alone does not help.
+    /// Records that raft has rejected a membership change, and that waiting will not help.
     pub(super) fn note_refused(&mut self, name: String) {
         self.refused.insert(name);
     }
@@ -146,18 +149,21 @@ impl Reconcile {
     /// Returns the corrections that are due.
     pub(super) fn poll(&mut self, now: Instant, cx: ReconcileContext<'_>) -> Vec<Correction> {
         let ReconcileContext { raft, store, .. } = cx;
-        // The store may still lack entries of earlier leaders, or of the last pass.
+        // Wait if the store may still lack entries from earlier leaders or from the previous pass.
         if !raft.is_caught_up || store.index() < self.proposed {
             if self.next_full <= now {
                 self.next_full = now + PAUSE;
             }
             return Vec::new();
         }
-        // A leader's first pass is a full one, too.
+        // This also makes a new leader's first pass a full one.
         let restored = self.restored_at.replace(store.restored_at()) != Some(store.restored_at());
         if self.next_full <= now || restored {
-            self.next_full = now + FULL_EVERY;
+            self.next_full = now + FULL_PASS_INTERVAL;
             self.begin_full_pass(now, cx);
+        }
+        if self.due.is_empty() {
+            return Vec::new();
         }
         let (mut corrections, mut changes) = (Vec::new(), false);
         for name in std::mem::take(&mut self.due) {
@@ -174,20 +180,22 @@ impl Reconcile {
             }
             if command.is_none() && change.is_none() {
                 self.reaped.remove(&name);
-                // Gossip reports no event when a leaving member becomes alive again, and raft may then have to add it.
+                // Keep checking a member that is leaving. If it becomes alive again, it may have to be added to raft,
+                // and gossip reports no event for that transition.
                 if cx.gossip.member(&name).is_some_and(|member| member.status() == Status::Leaving) {
                     self.due.insert(name);
                 }
                 continue;
             }
-            // The next pass verifies the result, and continues beyond this one's limit.
+            // Keep the member in the `due` set. The next pass then verifies the result, or proposes the correction if
+            // this pass has reached its limit.
             self.due.insert(name.clone());
-            if let Some(command) = command.filter(|_| corrections.len() < AT_ONCE) {
+            if let Some(command) = command.filter(|_| corrections.len() < MAX_COMMANDS_PER_PASS) {
                 self.tried.insert(name.clone(), command.clone());
                 corrections.push(Correction::Command(Box::new(command)));
             }
             match change {
-                // One at a time: the next must wait for it anyway.
+                // Propose only one membership change, because the next one would have to wait for it anyway.
                 Some(change @ Correction::Change(..)) if !changes => {
                     changes = true;
                     corrections.push(change);
@@ -204,17 +212,17 @@ impl Reconcile {
         corrections
     }
 
-    /// Makes all members due, and the nodes in the catalog that seem to have been members.
+    /// Schedules a check of all members. Also includes every catalog node that appears to be a former member.
     fn begin_full_pass(&mut self, now: Instant, cx: ReconcileContext<'_>) {
         self.tried.clear();
         self.refused.clear();
         self.due.extend(cx.gossip.members().map(|member| member.name.to_string()));
         let nodes = cx.store.nodes().map(|node| &node.name).filter(|name| serf_check(cx.store, name).is_some());
-        // The catalog does not tell names apart by their case.
+        // Node names in the catalog are case-insensitive.
         let present: BTreeSet<String> = cx.gossip.members().map(|member| member.name.as_str().to_lowercase()).collect();
         let missing: Vec<&String> = nodes.filter(|name| !present.contains(&name.to_lowercase())).collect();
         self.due.extend(missing.iter().map(|name| (*name).clone()));
-        let trusted = is_pool_whole(cx);
+        let trusted = is_pool_complete(cx);
         let before = std::mem::take(&mut self.missing);
         if trusted {
             let since = |name: &String| before.get(name).copied().unwrap_or(now);
@@ -248,14 +256,14 @@ impl Reconcile {
         }
     }
 
-    /// Returns the change of raft's members that a member of the pool calls for.
+    /// Returns the raft membership change that a gossip member requires, if any.
     fn change(&self, name: &str, cx: ReconcileContext<'_>) -> Option<Correction> {
         let ReconcileContext { config, raft, gossip, .. } = cx;
         let members = raft.members;
         let live = |id: PeerId| servers(cx).any(|server| server.id == id && server.status.is_live());
         let remove = |id: PeerId| {
-            let goes = id != config.id && members.is_member(id) && !live(id);
-            goes.then(|| Correction::Change(name.to_owned(), Change::Remove(id)))
+            let should_remove = id != config.id && members.is_member(id) && !live(id);
+            should_remove.then(|| Correction::Change(name.to_owned(), Change::Remove(id)))
         };
         let Some(member) = gossip.member(name) else {
             return self.reaped.get(name).copied().flatten().and_then(remove);
@@ -272,13 +280,14 @@ impl Reconcile {
                     Some(Correction::SecondBootstrap(name.to_owned()))
                 }
                 None => {
-                    // The server that had this address is gone, and is removed first.
+                    // If the raft configuration still lists a departed server at this address, remove that server
+                    // first.
                     let former = members.servers.iter().find(|(_, server)| server.address == address);
                     let former = former.and_then(|(former, _)| remove(*former));
                     Some(former.unwrap_or_else(|| Correction::Change(name.to_owned(), Change::Add { id, address })))
                 }
-                // A follower that answers keeps its address, whatever gossip says.
-                Some(known) if known != address && !is_heard(id, cx) => {
+                // A follower that responds keeps its address, even if gossip reports a different one.
+                Some(known) if known != address && !is_responsive(id, cx) => {
                     Some(Correction::Change(name.to_owned(), Change::Move { id, address }))
                 }
                 Some(_) => None,
@@ -292,27 +301,29 @@ fn servers<'a>(cx: ReconcileContext<'a>) -> impl Iterator<Item = ServerInfo> + '
     ServerInfo::all(cx.gossip, &cx.config.datacenter)
 }
 
-/// Returns whether a member of raft has spoken to us, the leader, lately.
-fn is_heard(id: PeerId, cx: ReconcileContext<'_>) -> bool {
+/// Returns whether a raft member has recently responded to this leader.
+fn is_responsive(id: PeerId, cx: ReconcileContext<'_>) -> bool {
     cx.raft.responsive_follower(id, cx.config.raft.election_timeout).is_some()
 }
 
-/// Returns whether all responsive followers are in the pool. If not, absence from the pool proves nothing.
-fn is_pool_whole(cx: ReconcileContext<'_>) -> bool {
+/// Returns whether all responsive followers are in the gossip pool. If some are not, the pool is incomplete, and an
+/// agent's absence from it proves nothing.
+fn is_pool_complete(cx: ReconcileContext<'_>) -> bool {
     let pool: BTreeSet<PeerId> = servers(cx).map(|server| server.id).collect();
-    cx.raft.members.others(cx.config.id).all(|id| pool.contains(&id) || !is_heard(id, cx))
+    cx.raft.members.others(cx.config.id).all(|id| pool.contains(&id) || !is_responsive(id, cx))
 }
 
-/// Returns whether a live member has the same node in the catalog, which does not tell names apart by their case. It
-/// is that member's then.
+/// Returns whether another live member has the same name, ignoring case. If so, the catalog node belongs to that other
+/// member, because node names are case-insensitive.
 fn has_namesake(name: &str, gossip: &Gossip) -> bool {
     let lower = name.to_lowercase();
     let mut others = gossip.members().filter(|other| other.status().is_live() && other.name.as_str() != name);
     others.any(|other| other.name.as_str().to_lowercase() == lower)
 }
 
-/// Returns whether a node that is no member of the pool has the ID of a live member. Its agent runs on a copy of that
-/// member's data directory, or it is that member under a former name.
+/// Returns whether a node is missing from the pool but shares its ID with a live member. This has two possible causes.
+/// Either the node's agent runs on a copy of that member's data directory, or the member has been renamed and the node
+/// has its old name.
 pub(super) fn has_foreign_id(node: &Node, gossip: &Gossip) -> bool {
     let is_other = |holder: &Member| holder.name.as_str().to_lowercase() != node.name.to_lowercase();
     gossip.member(&node.name).is_none() && gossip.member_with_id(&node.id.to_lowercase()).is_some_and(is_other)
@@ -329,7 +340,7 @@ fn has_check(store: &Store, wanted: &Check) -> bool {
     serf_check(store, &wanted.node).is_some_and(is_wanted)
 }
 
-/// Returns the check of a member's node.
+/// Builds the gossip health check for a member's node.
 fn check(name: &str, is_live: bool) -> Check {
     let (status, output) = if is_live { (PASSING, SERF_ALIVE) } else { (CRITICAL, SERF_FAILED) };
     Check {
@@ -342,7 +353,7 @@ fn check(name: &str, is_live: bool) -> Check {
     }
 }
 
-/// Returns a member's node with the name, ID and address from gossip. Its other fields stay.
+/// Builds a member's node with the name, ID and address from gossip. The other fields are kept from `known`.
 fn node(member: &Member, known: Option<&Node>) -> Node {
     let known = known.cloned().unwrap_or_default();
     Node {
@@ -355,7 +366,7 @@ fn node(member: &Member, known: Option<&Node>) -> Node {
     }
 }
 
-/// Returns a live member's node, check and service, as far as they are not there.
+/// Returns the command that registers a live member's node, check and service, or `None` if they are all up to date.
 fn live(member: &Member, config: &Config, store: &Store) -> Option<Command> {
     let name = member.name.as_str();
     let known = store.node(name).map(|known| &**known);
@@ -376,7 +387,7 @@ fn live(member: &Member, config: &Config, store: &Store) -> Option<Command> {
     Some(Command::Register(Box::new(Registration { node, service, checks })))
 }
 
-/// Returns the command that sets a failed member's check to critical, unless it is.
+/// Returns the command that sets a failed member's check to critical, or `None` if it is already critical.
 fn failed(member: &Member, store: &Store) -> Option<Command> {
     let name = member.name.as_str();
     let check = check(name, false);
@@ -387,15 +398,18 @@ fn failed(member: &Member, store: &Store) -> Option<Command> {
     Some(Command::Register(Box::new(Registration { node, service: None, checks: vec![check] })))
 }
 
-/// Adds an agent's check to the first registration of its node, which `caller` makes. Without it the node counts as one
-/// from outside, and would stay for ever if the agent were gone and forgotten before the pool has told a leader of it.
+/// Adds the gossip health check to the first registration of an agent's node. `caller` is the agent that sent the
+/// registration.
+///
+/// Without the check, the node would count as an external node. It would then stay in the catalog forever if its agent
+/// died and was reaped before any leader saw the agent in gossip.
 pub(super) fn mark_as_member(registration: &mut Registration, caller: Option<PeerId>, gossip: &Gossip, store: &Store) {
     let Registration { node, checks, .. } = registration;
     if serf_check(store, &node.name).is_some() || checks.iter().any(|check| check.id == SERF_CHECK_ID) {
         return;
     }
     let is_live = match gossip.member(&node.name).filter(|member| member.tags.get("id") == Some(&node.id)) {
-        // A late registration, whose node will be deregistered again.
+        // This is a late registration, and its node will be deregistered again.
         Some(member) if member.status() == Status::Left => return,
         Some(member) => member.status().is_live(),
         None if caller.is_some_and(|caller| caller.0.to_string() == node.id) => true,
@@ -404,11 +418,13 @@ pub(super) fn mark_as_member(registration: &mut Registration, caller: Option<Pee
     checks.push(check(&node.name, is_live));
 }
 
-/// Returns the command that removes a member's node, if it is still its agent's: others may have registered a node of
-/// that name since. It is the agent's by its check, or by this ID: an agent that leaves may register itself once
-/// more, in the last moment.
+/// Returns the command that removes a member's node, but only if the node still belongs to that agent. Another client
+/// may have registered a node with the same name in the meantime.
+///
+/// The node belongs to the agent if it has the gossip health check, or if its ID equals `id`. The ID is compared
+/// because a leaving agent may register itself again at the last moment.
 fn deregister(store: &Store, name: &str, id: Option<&String>) -> Option<Command> {
     let is_by_id = id.is_some_and(|id| !id.is_empty() && store.node(name).is_some_and(|node| node.id == *id));
-    let goes = is_by_id || serf_check(store, name).is_some();
-    goes.then(|| Command::Deregister(Deregistration { node: name.to_owned(), ..Deregistration::default() }))
+    let should_remove = is_by_id || serf_check(store, name).is_some();
+    should_remove.then(|| Command::Deregister(Deregistration { node: name.to_owned(), ..Deregistration::default() }))
 }

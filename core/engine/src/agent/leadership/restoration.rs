@@ -1,7 +1,7 @@
-//! Aborts restorations that have stalled.
+//! The leader task that aborts stalled snapshot restores.
 //!
-//! A client sends an image in many steps, and may die between two of them. Its pieces would stay in every server's
-//! memory.
+//! A client uploads a snapshot in many steps, and may crash between two steps. If the restore were not aborted, the
+//! uploaded chunks would stay in every server's memory.
 
 use uuid::Uuid;
 
@@ -10,34 +10,34 @@ use crate::id::Index;
 use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
-/// The longest pause between two steps.
+/// The maximum time between two steps of a restore.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The timer of the restoration in progress.
+/// The timer for the restore in progress.
 #[derive(Debug, Default)]
 pub(super) struct Restoration {
     seen: Option<(Uuid, Index)>,
-    give_up: Option<Instant>,
+    abort_at: Option<Instant>,
 }
 
 impl Restoration {
-    /// Restarts the timer if the restoration has made progress.
+    /// Restarts the timer if the restore has made progress.
     pub(super) fn observe(&mut self, now: Instant, store: &Store) {
-        let under_way = store.restoring().map(|(id, _, touched)| (id, touched));
-        if under_way != self.seen {
-            self.seen = under_way;
-            self.give_up = under_way.map(|_| now + TIMEOUT);
+        let in_progress = store.restoring().map(|(id, _, touched)| (id, touched));
+        if in_progress != self.seen {
+            self.seen = in_progress;
+            self.abort_at = in_progress.map(|_| now + TIMEOUT);
         }
     }
 
     pub(super) const fn poll_timeout(&self) -> Option<Instant> {
-        self.give_up
+        self.abort_at
     }
 
     pub(super) fn poll_command(&mut self, now: Instant) -> Option<Command> {
-        self.give_up.take_if(|give_up| *give_up <= now)?;
-        // Should the command get lost, it is due again after the same time.
-        self.give_up = Some(now + TIMEOUT);
+        self.abort_at.take_if(|abort_at| *abort_at <= now)?;
+        // If the command is lost, retry it after the same timeout.
+        self.abort_at = Some(now + TIMEOUT);
         self.seen.map(|(id, _)| Command::Restore { id, step: Step::Abort })
     }
 }
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restoration_that_stands_still_is_given_up() {
+    fn stalled_restore_is_aborted() {
         let (mut store, mut task) = (Store::default(), Restoration::default());
         task.observe(Instant::from_millis(0), &store);
         assert_eq!(task.poll_timeout(), None);

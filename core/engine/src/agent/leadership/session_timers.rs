@@ -1,8 +1,8 @@
-//! Timers of sessions with a TTL.
+//! The leader's timers for sessions with a TTL.
 //!
-//! As in Consul, a session expires after twice its TTL without a renewal, so that its client gives up first. A renewal
-//! moves a deadline here and writes nothing. A new leader therefore gives every session its full time, once it has
-//! applied the first entry of its term.
+//! As in Consul, a session expires if it is not renewed for twice its TTL, so that the client gives up before the
+//! servers do. A renewal only moves an in-memory deadline and writes nothing to the log. A new leader therefore
+//! restarts every session's timer once it has applied the first entry of its term.
 
 use std::collections::BTreeSet;
 
@@ -11,21 +11,22 @@ use crate::id::SessionId;
 use crate::state::store::{Command, Store};
 use crate::time::{Deadlines, Duration, Instant};
 
-/// The retry interval for destroying an expired session, for when the log has no room.
+/// The retry interval for destroying an expired session, in case the log has no space.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The deadlines of sessions.
+/// The expiry deadlines of sessions.
 #[derive(Debug, Default)]
 pub(super) struct SessionTimers {
-    /// Whether the timers of all sessions were started.
+    /// Whether the timers of all sessions have been started.
     armed: bool,
     deadlines: Deadlines<SessionId>,
-    /// Expired sessions that are not destroyed yet. They cannot be renewed.
+    /// The sessions that have expired but are not destroyed yet. They cannot be renewed.
     expired: BTreeSet<SessionId>,
 }
 
 impl SessionTimers {
-    /// Gives each session its full time, once all that was before our term is applied, or all sessions were replaced.
+    /// Restarts the timers of all sessions. Call this once all entries of earlier terms are applied, and when the whole
+    /// store is replaced.
     pub(super) fn arm(&mut self, now: Instant, store: &Store) {
         *self = Self { armed: true, ..Self::default() };
         for session in store.sessions() {
@@ -33,12 +34,12 @@ impl SessionTimers {
         }
     }
 
-    /// Returns whether [`arm`](Self::arm) is still to come.
+    /// Returns whether [`arm`](Self::arm) has not been called yet.
     pub(super) fn is_unarmed(&self) -> bool {
         !self.armed
     }
 
-    /// Records that a session has come or gone.
+    /// Starts or stops the timer of a session that was created or destroyed.
     pub(super) fn note(&mut self, now: Instant, store: &Store, id: SessionId) {
         if !self.armed {
             return;
@@ -52,7 +53,7 @@ impl SessionTimers {
         }
     }
 
-    /// Renews a session. Returns whether it still can be.
+    /// Renews a session. Returns `false` if the session has already expired.
     pub(super) fn renew(&mut self, now: Instant, session: &Session) -> bool {
         if self.expired.contains(&session.id) {
             return false;
@@ -74,7 +75,7 @@ impl SessionTimers {
         self.deadlines.next()
     }
 
-    /// Ends a session whose time is over.
+    /// Returns the command that destroys the next expired session, if there is one.
     pub(super) fn poll_command(&mut self, now: Instant) -> Option<Command> {
         let id = self.deadlines.pop_due(now)?;
         self.deadlines.set(id, now + RETRY);
@@ -111,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_ends_after_twice_its_ttl_unless_it_is_renewed() {
+    fn session_expires_after_twice_its_ttl_unless_renewed() {
         let (mut timers, mut store) = (SessionTimers::default(), store());
         timers.note(at(1), &store, A);
         assert_eq!(timers.poll_timeout(), None, "nothing is timed before all is known");

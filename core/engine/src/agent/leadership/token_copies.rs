@@ -1,9 +1,11 @@
-//! The task by which a secondary datacenter's leader replicates the primary's tokens, policies and roles.
+//! The leader task that replicates the primary datacenter's tokens, policies and roles to a secondary datacenter.
 //!
-//! The leader requests a page of changes, commits it as one command, and requests the next. Once it has caught up, the request blocks
-//! until something changes. The cursor is part of the store, so a new leader continues where the former one stopped.
+//! The leader requests a page of changes, commits it as one command, and requests the next. Once the leader has caught
+//! up, the request blocks until something changes. The cursor is part of the store, so a new leader continues where the
+//! previous one stopped.
 //!
-//! Until protocol 10 is in force in both datacenters, the leader lists all tokens instead: see `token_list.rs`.
+//! Until protocol 10 is active in both datacenters, the leader fetches the full token list instead (see
+//! `token_list.rs`).
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -20,28 +22,31 @@ use crate::state::store::acl::Command as Change;
 use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
-/// The longest time for which a request blocks.
-const LONGEST_BLOCK: Duration = Duration::from_secs(30);
+/// The maximum time for which a request blocks.
+const MAX_BLOCK: Duration = Duration::from_secs(30);
 
-/// The pause after catching up, in which changes accumulate for the next page. Also the pause between batches of listed tokens.
+/// The pause after replication has caught up. It lets changes accumulate for the next page. When a full token list is
+/// written, the same pause separates the batches.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The pause between two steps of a copy, which gives other work its turn.
+/// The pause between two steps of replication, which lets other work run.
 const STEP: Duration = Duration::from_millis(1);
 
-/// The pause between two lists, and after a first failure.
+/// The interval between two fetches of the full list, and the delay after a first failure.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// The longest pause after a failure, and the time within which a page must be committed.
+/// The maximum delay after a failure. This is also the timeout for committing a page.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// The period in which each cause of failure is logged once. Also the pause after a list that was too large.
+/// The deduplication period for log messages. Each cause of failure is logged only once per period. This is also the
+/// retry delay after a token list was too large.
 const REPORT_PERIOD: Duration = Duration::from_secs(60);
 
-/// The most listed tokens that are written at once.
+/// The maximum number of tokens per batch when a full list is written.
 const BATCH: usize = 64;
 
-/// The number of consecutive refusals of a page after which the list is used. One may only mean that a server's version is not known yet.
+/// The threshold for falling back to the full list. The task falls back after this many consecutive page requests are
+/// rejected. One rejection is not enough, because it may only mean that a server's version is not known yet.
 const REFUSALS: u32 = 3;
 
 /// The size limit of a page in the log. A correct primary stays far below it.
@@ -55,30 +60,31 @@ enum State {
     Off,
     /// The next request is due at this time.
     Idle(Instant),
-    /// A request is open.
+    /// A request is pending.
     Requesting,
-    /// A page is in the log, and the store is still at its starting cursor.
+    /// A page is being committed, and the store's cursor is still at `from`.
     Committing { from: Cursor, deadline: Instant },
-    /// The differences from a list are being proposed.
+    /// The task has fetched a full list and is proposing the differences.
     Writing,
 }
 
-/// The replication task of one term.
+/// The state of token replication during one term of leadership.
 #[derive(Debug, Default)]
 pub(super) struct TokenCopies {
     /// The primary datacenter and the replication token.
     source: Option<(String, String)>,
     state: State,
-    /// The protocol in force and the last restoration. A change of either invalidates an open request.
+    /// The active protocol version and the index of the last restore. If either changes, a pending request becomes
+    /// invalid.
     basis: (Protocol, Index),
-    /// The commands to propose, and when the next one is due.
+    /// The commands to propose, and the time at which the next one is due.
     commands: VecDeque<Change>,
     propose_at: Option<Instant>,
-    /// The number of consecutive requests for a page that the primary did not understand.
+    /// The number of consecutive "unsupported" replies to page requests.
     refusals: u32,
-    /// The primary's index at which the replica was last up to date.
+    /// The primary datacenter's index when the replica was last up to date.
     index: Index,
-    /// Whether the last reply left nothing to replicate, so that the next request blocks.
+    /// Whether the replica was up to date after the last reply. If so, the next request is a blocking query.
     has_caught_up: bool,
     succeeded: Option<Instant>,
     failures: Failures,
@@ -89,10 +95,10 @@ pub(super) struct TokenCopies {
 #[derive(Debug, Default)]
 struct Failures {
     last: Option<Instant>,
-    /// The cause, if the latest attempt has failed.
+    /// The cause of the failure, if the latest attempt failed.
     cause: Option<String>,
     consecutive: u32,
-    /// The causes that were logged in the period that ends at `period_ends`.
+    /// The causes that have been logged in the current period. The period ends at `period_ends`.
     logged: BTreeSet<String>,
     period_ends: Instant,
     /// Whether a failure was logged since replication was last up to date.
@@ -105,18 +111,18 @@ fn source_of(config: &Config) -> Option<(&String, &String)> {
 }
 
 impl TokenCopies {
-    /// Returns the task of a server that was just elected.
+    /// Creates the task for a newly elected leader.
     pub(super) fn new(config: &Config) -> Self {
         Self { source: source_of(config).map(|(primary, token)| (primary.clone(), token.clone())), ..Self::default() }
     }
 
-    /// Follows the configuration and the store, which must have all entries of earlier terms.
+    /// Updates the task from the configuration and the store. The store must have applied all entries of earlier terms.
     pub(super) fn observe(&mut self, now: Instant, config: &Config, store: &Store) {
         if self.source.as_ref().map(|(primary, token)| (primary, token)) != source_of(config) {
             *self = Self::new(config);
         }
         if self.source.is_none() {
-            // This datacenter has become the primary, or access control is off.
+            // Detach the replica if this datacenter has become the primary or access control is disabled.
             let is_secondary = config.acl.is_on() && !authorize::keeps_tokens(config);
             if !is_secondary && store.replica_cursor().is_some() && self.commands.is_empty() {
                 self.commands.push_back(Change::Detach);
@@ -175,9 +181,10 @@ impl TokenCopies {
         let (datacenter, token) = self.source.clone()?;
         self.state = State::Requesting;
         let index = if self.has_caught_up { self.index } else { Index(0) };
-        let read = ReadOptions { index, wait: Some(LONGEST_BLOCK), ..ReadOptions::default() };
+        let read = ReadOptions { index, wait: Some(MAX_BLOCK), ..ReadOptions::default() };
         let request = if store.protocol() >= Protocol::V10 && self.refusals < REFUSALS {
-            // After a list, the answer must not block: it tells whether the primary has been upgraded.
+            // Do not block if page requests were rejected or the full list is in use. The answer is needed right away,
+            // because it shows whether the primary has been upgraded.
             let read = if self.refusals > 0 { ReadOptions::default() } else { read };
             Request::Changes { cursor: Box::new(store.replica_cursor().cloned().unwrap_or_default()), read }
         } else {
@@ -187,7 +194,7 @@ impl TokenCopies {
         Some(Call { datacenter: Some(datacenter), token: Some(token), request: request.into() })
     }
 
-    /// Handles the reply to the open request.
+    /// Handles the reply to the pending request.
     pub(super) fn handle_reply(&mut self, now: Instant, store: &Store, reply: Reply) {
         if !matches!(self.state, State::Requesting) {
             return;
@@ -223,7 +230,7 @@ impl TokenCopies {
                     "the token list exceeds the maximum message size: upgrade the servers in both datacenters"
                         .to_owned(),
                 );
-                // Each attempt costs the primary dearly.
+                // Back off for a long time, because each attempt is expensive for the primary.
                 self.state = State::Idle(now + REPORT_PERIOD);
             }
             Err(error) => self.fail(now, error.to_string()),
@@ -243,7 +250,8 @@ impl TokenCopies {
         (self.commands, self.propose_at) = ([Change::Replicate(page)].into(), Some(now + STEP));
     }
 
-    /// Returns the next command that is due. One that finds no room in the log is fetched again.
+    /// Returns the next command that is due. If a command is dropped because the log has no space, the task fetches
+    /// that command's data again.
     pub(super) fn poll_command(&mut self, now: Instant) -> Option<Command> {
         self.propose_at.filter(|due| *due <= now)?;
         let change = self.commands.pop_front()?;
@@ -280,7 +288,7 @@ impl TokenCopies {
         failures.is_logged |= !is_repeated;
         failures.consecutive = failures.consecutive.saturating_add(1);
         (failures.last, failures.cause) = (Some(now), Some(reason.clone()));
-        // The next request does not block, so that a recovery shows at once.
+        // The next request does not block, so that a recovery is detected immediately.
         (self.state, self.has_caught_up) = (State::Idle(now + (PERIOD * failures.consecutive).min(RETRY)), false);
         self.events.push_back(ServerEvent::ReplicationFailed { primary, reason, is_repeated });
     }

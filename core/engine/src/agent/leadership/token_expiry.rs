@@ -1,27 +1,30 @@
-//! Removes tokens that have expired. They allow nothing from that moment on, whether or not there is a leader: see `authorize/`.
+//! The leader task that deletes expired tokens. An expired token grants no permissions even before it is deleted, and
+//! even if there is no leader (see `authorize/`).
 
 use crate::config::Config;
 use crate::state::store::{Command, Store, acl};
 use crate::time::{Duration, Instant};
 
-/// Shortest time between two commands.
+/// The minimum interval between two commands.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Longest time for which the task sleeps. A token from an archive may expire at any time.
+/// The maximum time that the task sleeps. The limit is needed because a token restored from an archive can have an
+/// arbitrary expiry time.
 const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
 
-/// The leader's task.
+/// The state of the leader's token expiry task.
 #[derive(Debug, Default)]
 pub(super) struct TokenExpiry {
-    /// The time of the next command, on the agent's clock and as a time of day.
+    /// The time of the next command, on the agent's monotonic clock and as wall-clock time.
     due: Option<(Instant, Duration)>,
     not_before: Instant,
-    /// Whether this is a secondary datacenter, which deletes only its own tokens.
+    /// Whether this is a secondary datacenter, which deletes only its local tokens.
     is_secondary: bool,
 }
 
 impl TokenExpiry {
-    /// Looks at the store after a batch. Copies of another datacenter's tokens go when the originals do.
+    /// Schedules the next deletion. Called after each batch. Replicated tokens are skipped, because replication deletes
+    /// them when the originals are deleted.
     pub(super) fn observe(&mut self, now: Instant, config: &Config, store: &Store) {
         self.is_secondary = !crate::state::authorize::keeps_tokens(config);
         let next = if self.is_secondary { store.next_local_expiry() } else { store.next_expiry() };

@@ -1,6 +1,6 @@
-//! Replication by the list of all tokens, for datacenters that do not both have protocol 10 in force.
+//! Token replication through the full token list. This is the fallback until protocol 10 is active in both datacenters.
 //!
-//! Each listed token carries the rules of its policies, so the list is limited by the size of a message.
+//! Each listed token includes the rules of its policies, and the whole list must fit in one message.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -11,21 +11,22 @@ use crate::protocol::Protocol;
 use crate::state::store::Store;
 use crate::state::store::acl::Command as Change;
 
-/// Returns the commands that turn the tokens of the store into the listed ones.
+/// Returns the commands that make the store's tokens match `wanted`.
 pub(super) fn differences(store: &Store, wanted: &[Arc<Token>]) -> VecDeque<Change> {
     let is_copied = |token: &Token| store.token(&token.id).is_some_and(|copy| content(copy) == content(token));
     let fitting = wanted.iter().filter_map(|token| fit(token, store.protocol()));
-    // A copy of what a token was must not stay if it has become one that we cannot store.
+    // If a token has changed into a form that cannot be stored here, its outdated copy must be deleted.
     let storable: Vec<Arc<Token>> = fitting.filter(|token| is_copied(token) || is_storable(token)).collect();
     let wanted: BTreeMap<&str, &Token> = storable.iter().map(|token| (token.id.as_str(), &**token)).collect();
-    // Writing a token without details would leave those of the copy.
+    // If the new token has no details but the old copy does, delete the copy first. Overwriting the copy would keep its
+    // details.
     let stays = |copy: &Token| {
         copy.is_stored_locally()
             || wanted.get(copy.id.as_str()).is_some_and(|token| token.details.is_some() || copy.details.is_none())
     };
     let destroyed = store.tokens().filter(|copy| !stays(copy)).map(|copy| Change::Destroy { id: copy.id.clone() });
     let mut changed: Vec<_> = wanted.values().filter(|token| !is_copied(token)).collect();
-    // The anonymous token comes last, so that its presence shows that the replica is complete.
+    // Write the anonymous token last. Its presence then shows that the replica is complete.
     changed.sort_by_key(|token| token.id == ANONYMOUS);
     destroyed.chain(changed.into_iter().map(|token| Change::Set(Token::clone(token)))).collect()
 }
@@ -34,7 +35,8 @@ fn content(token: &Token) -> impl PartialEq {
     (&token.name, token.kind, &token.rules, token.syntax, &token.details)
 }
 
-/// Returns a token as this version of the protocol stores it, unless it could allow more then.
+/// Converts a token to the form that this protocol version can store. Returns `None` if the conversion could grant more
+/// permissions.
 fn fit(token: &Arc<Token>, version: Protocol) -> Option<Arc<Token>> {
     if version >= Protocol::V9 {
         let mut token = Arc::clone(token);
@@ -55,7 +57,7 @@ mod tests {
     use super::*;
     use crate::state::store::Command;
 
-    /// Makes the store follow a list of secrets and rules, and returns the number of commands.
+    /// Syncs the store to a list of secrets and rules, and returns the number of commands applied.
     fn follow(store: &mut Store, list: &[(&str, &str)]) -> usize {
         let token = |(id, rules): &(&str, &str)| Token { id: (*id).into(), rules: (*rules).into(), ..Token::default() };
         let changes = differences(store, &list.iter().map(token).map(Arc::new).collect::<Vec<_>>());

@@ -1,8 +1,9 @@
-//! Puts a newer version of the protocol in force once every server of raft's latest configuration, with or without a
-//! vote, is alive and knows it. One that is down may return with an earlier build, so it holds the others back until it
-//! is there again or removed.
+//! The leader task that activates a newer protocol version. The task waits until every server is alive and supports
+//! that version. This includes all voters and non-voters in the latest raft configuration. A server that is down may
+//! return with an older build, so it blocks the upgrade until it returns or is removed.
 //!
-//! Each message names the version that its sender knows, so a server's current run counts.
+//! Every message carries its sender's supported version. The task therefore always knows which build a server is
+//! currently running.
 
 use std::collections::BTreeMap;
 
@@ -13,32 +14,34 @@ use crate::protocol::Protocol;
 use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
-/// The retry interval, for when the log has no room.
+/// The retry interval, in case the log has no space.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The leader's part in upgrades.
+/// The state of the leader's protocol upgrade task.
 #[derive(Debug)]
 pub(super) struct Upgrade {
-    /// The version that all servers know and that is not in force yet.
+    /// The version to activate. All servers support it, but it is not active yet.
     wanted: Option<Protocol>,
-    /// The time at which to propose it.
+    /// The time at which to propose the upgrade.
     due: Option<Instant>,
-    /// The newest version that was proposed, or that a command in the log needs.
+    /// The newest version that has been proposed. A version that a command in the log requires also counts as proposed.
     proposed: Protocol,
-    /// The members that do not know it, with what they know, and whether the operator was told.
+    /// The members that do not support the required version. Each entry holds the member's version and whether the
+    /// member has been reported.
     too_old: BTreeMap<PeerId, (Protocol, bool)>,
-    /// The end of the wait for servers that have not answered yet.
+    /// The end of the grace period for servers that have not responded yet.
     grace_until: Instant,
     /// The time of the next check.
     next_check: Option<Instant>,
-    /// Whether the version in force is, or was in this term, as new as the servers allow. Clients are served from then
-    /// on: those of a new cluster never see the base.
+    /// Whether the protocol version has settled in this term. It settles once the active version is the newest one that
+    /// all servers allow. This flag then stays set. The leader serves clients only after that, so clients of a new
+    /// cluster never see the base version.
     is_settled: bool,
 }
 
 impl Upgrade {
-    /// Returns the task of a server that was just elected. What its log has of earlier terms may be committed with its
-    /// first entry.
+    /// Creates the task for a newly elected leader. The version `needed_by_log` is treated as already proposed, because
+    /// entries from earlier terms may be committed along with this leader's first entry.
     pub(super) fn new(config: &Config, needed_by_log: Protocol, now: Instant) -> Self {
         let grace_until = now + config.raft.heartbeat_interval * 3;
         Self {
@@ -52,8 +55,8 @@ impl Upgrade {
         }
     }
 
-    /// Finds the newest version that all servers know. `protocol_of` returns that of one server, if it was heard
-    /// lately.
+    /// Finds the newest version that all servers support. `protocol_of` returns a server's version if the server was
+    /// heard from recently.
     pub(super) fn observe(
         &mut self,
         now: Instant,
@@ -66,15 +69,15 @@ impl Upgrade {
             (self.wanted, self.due, self.next_check, self.is_settled) = (None, None, None, true);
             return;
         }
-        let (mut known_to_all, mut is_anybody_silent) = (config.protocol, false);
+        let (mut known_to_all, mut has_unresponsive_member) = (config.protocol, false);
         for id in raft.members.others(config.id) {
             match protocol_of(id) {
                 Some(knows) => known_to_all = known_to_all.min(knows),
-                None => is_anybody_silent = true,
+                None => has_unresponsive_member = true,
             }
         }
         let is_newer = known_to_all > store.protocol();
-        self.wanted = (is_newer && !is_anybody_silent).then_some(known_to_all);
+        self.wanted = (is_newer && !has_unresponsive_member).then_some(known_to_all);
         if self.wanted.is_none() {
             self.due = None;
             self.is_settled = self.is_settled || !is_newer || now >= self.grace_until;
@@ -84,7 +87,7 @@ impl Upgrade {
         self.next_check = Some(self.grace_until).filter(|until| !self.is_settled && *until > now);
     }
 
-    /// Finds members that have returned with a build that is too old. Without them, there may be no quorum.
+    /// Finds members that have restarted with too old a build. Without these members, the cluster may lack a quorum.
     pub(super) fn observe_members(
         &mut self,
         config: &Config,
@@ -105,7 +108,7 @@ impl Upgrade {
         }
     }
 
-    /// Returns an unreported member that is too old, with its version.
+    /// Returns the next unreported member whose build is too old, along with its protocol version.
     pub(super) fn poll_too_old(&mut self) -> Option<(PeerId, Protocol)> {
         let (id, (knows, is_reported)) = self.too_old.iter_mut().find(|(_, (_, is_reported))| !is_reported)?;
         *is_reported = true;
@@ -117,17 +120,18 @@ impl Upgrade {
         self.is_settled
     }
 
-    /// Returns the version that a server must know to be added: the one in force, or one that is about to be.
+    /// Returns the version that a new server must support. This is the active version, or a newer one if that has been
+    /// proposed.
     pub(super) fn needed(&self, store: &Store) -> Protocol {
         self.proposed.max(store.protocol())
     }
 
-    /// Returns the time at which there is something to do.
+    /// Returns when the next proposal or check is due.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         Instant::earlier(self.due, self.next_check)
     }
 
-    /// Returns the command that puts the version in force, once it is due.
+    /// Returns the command that activates the new version, if it is due.
     pub(super) fn poll_command(&mut self, now: Instant) -> Option<Command> {
         self.due.filter(|due| *due <= now)?;
         self.due = Some(now + RETRY);

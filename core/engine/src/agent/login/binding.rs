@@ -4,7 +4,7 @@ use crate::api::acl::{BindingRule, Grants, JwtConfig, Link, NodeIdentity, Servic
 use crate::api::filter::Selector;
 use crate::rules::jwt::Identity;
 
-/// The templates without variables, and their rules.
+/// The policy templates that take no variables, each with its ACL rules.
 const TEMPLATES: [(&str, &str); 3] = [
     (
         "builtin/dns",
@@ -33,7 +33,7 @@ enum Target {
     Node,
     Role,
     Policy,
-    /// A template without variables, given by its rules.
+    /// A policy template that has no variables, represented by its ACL rules.
     Rules(&'static str),
 }
 
@@ -46,7 +46,7 @@ pub(super) struct Binding {
     name: String,
 }
 
-/// The permissions that the matching rules add up to. Policies and roles are linked by name.
+/// The combined permissions from all matching binding rules. Policies and roles are linked by name.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Bound {
     pub(super) grants: Grants,
@@ -54,7 +54,8 @@ pub(super) struct Bound {
 }
 
 impl Bound {
-    /// Returns the rules of all bound templates. Where two templates overlap, `write` takes precedence over `read`.
+    /// Returns the combined ACL rules of all granted policy templates. Where two templates overlap, `write` takes
+    /// precedence over `read`.
     pub(super) fn rules(&self) -> String {
         let mut lines: Vec<&str> = self.templates.iter().flat_map(|rules| rules.split_inclusive('\n')).collect();
         lines.sort_unstable();
@@ -90,12 +91,12 @@ impl Binding {
         Ok(Self { selector, target, name: name.to_owned() })
     }
 
-    /// Checks that the rule yields a valid name if every mapped claim has a valid value.
+    /// Checks that the rule would produce a valid name, assuming that every mapped claim has a valid value.
     pub(super) fn check_name(&self, config: &JwtConfig) -> Result<(), String> {
         self.computed_name(config, |_| "fake").map(drop)
     }
 
-    /// Adds what the rule grants to `bound`, if the selector matches. Fails if the computed name is invalid.
+    /// Adds the rule's grant to `bound` if the selector matches. Fails if the computed name is invalid.
     pub(super) fn apply(
         &self,
         config: &JwtConfig,
@@ -148,7 +149,10 @@ impl Binding {
             return Ok(name);
         }
         let shown: String = name.chars().take(MAX_NAME_BYTES).collect();
-        Err(format!("invalid BindName: the computed name {shown:?} must have 1 to {MAX_NAME_BYTES} {allowed}"))
+        Err(format!(
+            "invalid BindName: the computed name {shown:?} must be 1 to {MAX_NAME_BYTES} characters long and contain \
+             only {allowed}"
+        ))
     }
 }
 
@@ -191,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn matching_rules_add_up() {
+    fn matching_rules_are_combined() {
         let rules = [
             ("service", "${value.task}", ""),
             ("templated-policy", "builtin/service", "${ value.task }"),

@@ -1,7 +1,7 @@
-//! The leader's cache of the keys that it fetches for auth methods.
+//! The leader's cache of fetched public keys for auth methods.
 //!
-//! Anybody can attempt a login, so the cache limits the fetches that logins cause: each URL has at most one fetch in
-//! progress, and starts at most one per [`PAUSE`].
+//! Anyone can attempt a login, so the cache limits how many fetches logins can trigger. Each URL has at most one fetch
+//! in progress, and at most one fetch starts per [`PAUSE`].
 
 use std::collections::BTreeMap;
 
@@ -14,16 +14,18 @@ use crate::rules::jwt::{Discovery, KeySet, MAX_DOCUMENT_BYTES};
 use crate::state::store::acl::MAX_METHODS;
 use crate::time::{Duration, Instant};
 
-/// The time limit of a fetch, including its discovery document.
+/// The timeout of a fetch, including the fetch of its discovery document.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The shortest time between the starts of two fetches from one URL.
+/// The minimum interval between the starts of two fetches from the same URL.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The age at which keys are fetched again, so that a key which the issuer has withdrawn stops working.
+/// The maximum age of cached keys. Older keys are fetched again, so that a key stops working after the issuer has
+/// withdrawn it.
 const MAX_AGE: Duration = Duration::from_secs(300);
 
-/// The most cached URLs. It leaves room for the URLs of methods that are being written.
+/// The maximum number of cached URLs. It is higher than the maximum number of auth methods, to leave space for methods
+/// that are still being written.
 const MAX_URLS: usize = 2 * MAX_METHODS;
 
 /// The keys from one URL.
@@ -54,7 +56,7 @@ struct Outcome {
 
 #[derive(Debug, Default)]
 struct Entry {
-    /// The result of the last fetch that succeeded.
+    /// The keys from the last successful fetch.
     keys: Option<Keys>,
     attempt: Option<Attempt>,
     last: Option<Outcome>,
@@ -69,7 +71,7 @@ impl Entry {
         self.last.as_ref().is_some_and(|last| last.result.is_err())
     }
 
-    /// Ends the fetch in progress. The first of consecutive failures is logged.
+    /// Completes the fetch in progress. Only the first of a series of failures is logged.
     fn finish(&mut self, cx: &mut Context, source: &KeyUrl, result: Result<KeySet, String>) {
         let Some(Attempt { started, issuer, .. }) = self.attempt.take() else { return };
         let result = result.map(|set| self.keys = Some(Keys { set, issuer, fetched: started }));
@@ -85,13 +87,13 @@ impl Entry {
 /// The state of a request for fresh keys.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Refresh {
-    /// A fetch has ended with this result.
+    /// A fetch has completed with this result.
     Done(Result<(), String>),
-    /// The caller must ask again when a fetch ends, and at this time at the latest.
+    /// The caller must try again when a fetch completes, or at this deadline at the latest.
     Wait(Instant),
 }
 
-/// The cached keys by URL.
+/// The cached keys, indexed by URL.
 #[derive(Debug, Default)]
 pub(super) struct KeyCache {
     entries: BTreeMap<KeyUrl, Entry>,
@@ -99,19 +101,20 @@ pub(super) struct KeyCache {
 }
 
 impl KeyCache {
-    /// Returns the cached keys, however old they are.
+    /// Returns the cached keys, regardless of their age.
     pub(super) fn get(&self, source: &KeyUrl) -> Option<&Keys> {
         self.entries.get(source)?.keys.as_ref()
     }
 
-    /// Returns whether the last fetch ended too recently for another one to start.
+    /// Returns whether the cache is pausing between two fetches. This is the case if no fetch is in progress and the
+    /// last one started less than `PAUSE` ago.
     pub(super) fn is_pausing(&self, now: Instant, source: &KeyUrl) -> bool {
         let idle = self.entries.get(source).filter(|entry| entry.attempt.is_none());
         idle.and_then(Entry::last_start).is_some_and(|started| now < started + PAUSE)
     }
 
-    /// Fetches keys again if they are too old. Returns until when a login should wait for them. While the issuer is
-    /// down, logins use the old keys without waiting.
+    /// Refetches the keys if they are too old. Returns a deadline if the login should wait for the new keys. While the
+    /// issuer is down, logins use the old keys without waiting.
     pub(super) fn renew(&mut self, cx: &mut Context, source: &KeyUrl, since: Instant) -> Option<Instant> {
         let entry = self.entries.get(source)?;
         entry.keys.as_ref().filter(|keys| cx.now >= keys.fetched + MAX_AGE)?;
@@ -122,7 +125,7 @@ impl KeyCache {
         }
     }
 
-    /// Requests keys that were fetched at or after `since`, and starts a fetch if the limits allow one.
+    /// Requests fresh keys, meaning keys that were fetched at or after `since`. Starts a fetch if the limits allow one.
     pub(super) fn refresh(&mut self, cx: &mut Context, source: &KeyUrl, since: Instant) -> Refresh {
         if self.entries.len() >= MAX_URLS && !self.entries.contains_key(source) {
             self.evict_oldest();
@@ -132,7 +135,8 @@ impl KeyCache {
             entry.finish(cx, source, Err(format!("no response within {} s", TIMEOUT.as_secs())));
         }
         match (&entry.last, &entry.attempt) {
-            // Waiting for a second fetch after a failure would double the time that the caller needs to fail.
+            // Also accept the result of a recent fetch that failed. Waiting for a second fetch would double the time
+            // that the caller needs to fail.
             (Some(last), _) if last.started >= since || last.result.is_err() && last.finished > since => {
                 Refresh::Done(last.result.clone())
             }
@@ -148,7 +152,7 @@ impl KeyCache {
         }
     }
 
-    /// Handles the answer to an [`Output::Fetch`]. Returns whether a fetch has ended.
+    /// Handles the answer to an [`Output::Fetch`]. Returns whether a fetch has completed.
     pub(super) fn handle_fetched(&mut self, cx: &mut Context, id: u64, body: Result<Bytes, String>) -> bool {
         let is_open = |entry: &Entry| entry.attempt.as_ref().is_some_and(|attempt| attempt.id == id);
         let Some((source, entry)) = self.entries.iter_mut().find(|(_, entry)| is_open(entry)) else { return false };
@@ -183,17 +187,21 @@ fn fetch(cx: &mut Context, id: u64, url: String, source: &KeyUrl) {
     cx.output(Output::Fetch(Fetch { id, url, ca_pem, limit: MAX_DOCUMENT_BYTES, timeout: TIMEOUT }));
 }
 
-/// Names the method's CA setting if a fetch has failed because of the server's certificate.
+/// Appends a remedy to the error if the fetch failed because of the server's certificate. The remedy refers to the auth
+/// method's CA setting.
 fn with_remedy(reason: String, source: &KeyUrl) -> String {
     if !reason.starts_with("tls: ") || !reason.contains("certificate") {
         return reason;
     }
-    // The driver's later sentences give advice about the certificates of agents.
+    // Keep only the first sentence. The rest of the driver's message is advice about agent certificates.
     let problem = reason.split_once(". ").map_or(&*reason, |(first, _)| first);
-    format!("{problem}. If the issuer has a private CA or a self-signed certificate, put it in {}", source.ca_key())
+    format!(
+        "{problem}. If the issuer uses a private CA or a self-signed certificate, add that certificate to {}",
+        source.ca_key()
+    )
 }
 
-/// Returns a URL for the log: without its user name, password and query.
+/// Strips the user name, password and query from a URL so that it can be logged.
 fn without_secrets(url: &str) -> String {
     let url = url.split(['?', '#']).next().unwrap_or_default();
     let (scheme, rest) = url.split_once("://").unwrap_or_default();

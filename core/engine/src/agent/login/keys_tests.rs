@@ -1,3 +1,5 @@
+//! Tests of the key cache. The tests act as the driver and answer its fetches.
+
 use std::sync::Arc;
 
 use super::*;
@@ -18,7 +20,7 @@ fn fetches(cx: &mut Context) -> Vec<Fetch> {
     outputs.filter_map(|output| if let Output::Fetch(fetch) = output { Some(fetch) } else { None }).collect()
 }
 
-/// Answers the only open fetch, and returns its URL.
+/// Answers the only pending fetch and returns its URL.
 fn answer(cx: &mut Context, cache: &mut KeyCache, body: &'static str) -> String {
     let [fetch] = <[Fetch; 1]>::try_from(fetches(cx)).unwrap();
     cache.handle_fetched(cx, fetch.id, Ok(body.into()));
@@ -60,7 +62,7 @@ fn old_keys_outlast_an_outage_of_the_issuer() {
 }
 
 #[test]
-fn discovery_names_the_issuer_and_the_key_set() {
+fn discovery_provides_the_issuer_and_the_key_set() {
     let (mut cx, mut cache, source) = start(true);
     cache.refresh(&mut cx, &source, Instant::ZERO);
     let document = r#"{"issuer": "https://issuer.test", "jwks_uri": "https://issuer.test/keys"}"#;

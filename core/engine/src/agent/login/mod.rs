@@ -1,6 +1,8 @@
-//! The leader's work for auth methods: it validates methods and rules, verifies JWTs, and evaluates binding rules.
+//! The leader's handling of auth methods: validating methods and binding rules, verifying JWTs, and evaluating binding
+//! rules.
 //!
-//! None of this state is replicated. Only the results enter the log, so no server needs a key or a JWT to apply it.
+//! None of this state is replicated. Only the results are written to the log, so a server can apply the log without any
+//! key or JWT.
 //!
 //! | file | subject |
 //! |---|---|
@@ -34,12 +36,13 @@ use crate::time::Instant;
 /// The maximum size of a login's `Meta` in JSON.
 const MAX_META_BYTES: usize = 4 << 10;
 
-/// The reason why a request has no command yet.
+/// The reason why a request cannot be turned into a command.
 #[derive(Debug)]
 pub(super) enum Stop {
     /// The request fails.
     Refuse(Error),
-    /// The request must be prepared again when a fetch ends, and at this time at the latest.
+    /// The request must wait for keys. It is prepared again when a key fetch completes or at this deadline, whichever
+    /// comes first.
     AwaitKeys(Instant),
 }
 
@@ -67,13 +70,13 @@ pub(super) fn check_size(login: &Login) -> Result<(), Error> {
     }
     if serde_json::json!(login.meta).to_string().len() > MAX_META_BYTES {
         return Err(Error::Invalid(format!(
-            "the Meta of the login exceeds {MAX_META_BYTES} bytes: send less metadata"
+            "the Meta field of the login request exceeds {MAX_META_BYTES} bytes: send less metadata"
         )));
     }
     Ok(())
 }
 
-/// An auth method with its configuration and rules in parsed form.
+/// An auth method with its configuration and binding rules in parsed form.
 #[derive(Debug)]
 struct Compiled {
     name: String,
@@ -81,19 +84,20 @@ struct Compiled {
     bindings: Vec<Binding>,
 }
 
-/// The caches and limits of logins.
+/// The caches and rate limits for logins.
 #[derive(Debug, Default)]
 pub(super) struct Logins {
     keys: KeyCache,
     rate: RateLimit,
     pub(super) waiters: Waiters,
-    /// The methods that were used since the store's [`auth_index`](Store::auth_index) became `compiled_at`.
+    /// The compiled methods, by name. The cache is valid while the store's [`auth_index`](Store::auth_index) equals
+    /// `compiled_at`.
     compiled: BTreeMap<String, Arc<Compiled>>,
     compiled_at: Index,
 }
 
 impl Logins {
-    /// Validates an authorized request that arrived at `opened`, and returns its command.
+    /// Validates an authorized request and returns its command. `opened` is the request's arrival time.
     pub(super) fn prepare(
         &mut self,
         cx: &mut Context,
@@ -118,7 +122,8 @@ impl Logins {
         Ok(Command::Auth { command: Box::new(command), stamp })
     }
 
-    /// Handles the answer to a fetch. Returns whether the requests that wait for keys should be prepared again.
+    /// Handles the result of a key fetch. Returns whether the requests that are waiting for keys should be prepared
+    /// again.
     pub(super) fn handle_fetched(&mut self, cx: &mut Context, id: u64, body: Result<Bytes, String>) -> bool {
         self.keys.handle_fetched(cx, id, body)
     }
@@ -143,7 +148,7 @@ impl Logins {
             return Err(invalid(format!("MaxTokenTTL {ttl} cannot be less than {shortest}")));
         }
         if let KeySource::Remote(source) = &config.source {
-            // Nomad looks for the words `error checking JWKSURL`.
+            // Keep the text `error checking JWKSURL`, because Nomad looks for it.
             self.await_keys(cx, source, opened)?
                 .map_err(|why| invalid(format!("Invalid Auth Method: error checking {}: {why}", source.key())))?;
         }
@@ -190,7 +195,8 @@ impl Logins {
         Ok(verified)
     }
 
-    /// Verifies a JWT with fetched keys, and fetches them again if none fits. Also returns the discovered issuer.
+    /// Verifies a JWT with fetched keys. If no key matches, fetches the keys again. Returns the claims and the issuer
+    /// from the discovery document.
     fn verify_remotely(
         &mut self,
         cx: &mut Context,
@@ -215,7 +221,8 @@ impl Logins {
         })
     }
 
-    /// Returns the result of a fetch that is recent enough for a request that arrived at `opened`.
+    /// Returns the result of a sufficiently recent key fetch. `opened` is the request's arrival time, which determines
+    /// how recent the fetch must be.
     fn await_keys(&mut self, cx: &mut Context, source: &KeyUrl, opened: Instant) -> Result<Result<(), String>, Stop> {
         match self.keys.refresh(cx, source, opened) {
             Refresh::Done(result) => Ok(result),
@@ -223,7 +230,8 @@ impl Logins {
         }
     }
 
-    /// Returns a method in parsed form. A method from an archive may be invalid, and its invalid rules never match.
+    /// Returns an auth method in parsed form. This can fail, because a method that was restored from an archive may be
+    /// invalid. Invalid binding rules are skipped.
     fn compile(&mut self, store: &Store, method: &AuthMethod) -> Result<Arc<Compiled>, Stop> {
         if std::mem::replace(&mut self.compiled_at, store.auth_index()) != store.auth_index() {
             self.compiled.clear();
@@ -239,7 +247,7 @@ impl Logins {
     }
 }
 
-/// Verifies a signature within the rate limit.
+/// Verifies a JWT's signature, subject to the rate limit.
 fn verify(rate: &mut RateLimit, now: Instant, jwt: &Jwt, keys: &KeySet, method: &Compiled) -> Result<Claims, Stop> {
     rate.take(now, &method.name, keys.candidates(jwt))?;
     Ok(jwt.verify(keys, &method.config.algorithms).inspect_err(|_| rate.record_failure(now, &method.name))?)

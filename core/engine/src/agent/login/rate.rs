@@ -1,4 +1,5 @@
-//! The limits on logins, which run on the leader's thread and need no token.
+//! Rate limits for logins. A login needs no token and is verified on the leader's agent thread, so unlimited logins
+//! could overload the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,20 +11,21 @@ use crate::time::{Duration, Instant};
 /// The sustained number of signature checks per second.
 const PER_SECOND: u32 = 256;
 
-/// The time for which unused checks accumulate. It allows a burst of 512.
+/// The burst size, in seconds' worth of signature checks. This value allows a burst of 512 checks.
 const BURST: Duration = Duration::from_secs(2);
 
-/// The most logins that wait for keys. One burst of signature checks can verify all of them.
+/// The maximum number of logins that wait for keys. One burst of signature checks can verify all of them.
 const MAX_WAITERS: usize = 512;
 
 const BUSY: Error = Error::Busy { what: Busy::Logins, limit: PER_SECOND as u64 };
 
-/// The logins that wait for keys, and some that no longer do.
+/// The logins that are waiting for keys. Finished logins are removed lazily.
 #[derive(Debug, Default)]
 pub(in crate::agent) struct Waiters(BTreeSet<Ticket>);
 
 impl Waiters {
-    /// Lets a login wait. Fails if too many others are waiting, according to `is_waiting`.
+    /// Adds a login to the waiters. Fails if too many other logins are waiting. `is_waiting` returns whether a login is
+    /// still waiting.
     pub(in crate::agent) fn admit(&mut self, ticket: Ticket, is_waiting: impl Fn(Ticket) -> bool) -> Result<(), Error> {
         self.0.remove(&ticket);
         if self.0.len() == MAX_WAITERS {
@@ -37,19 +39,20 @@ impl Waiters {
     }
 }
 
-/// A token bucket, represented by the time at which it is full again.
+/// A token bucket for signature checks. Instead of a token count, it stores the time at which it will be full again.
 ///
-/// An auth method that has recently seen a wrong signature cannot use the last half of the bucket. A flood of such JWTs
-/// therefore leaves checks for the other methods.
+/// An auth method that has recently received an invalid signature may use only half of the bucket. A flood of invalid
+/// JWTs for one method therefore leaves capacity for the other methods.
 #[derive(Debug, Default)]
 pub(super) struct RateLimit {
     full_at: Instant,
-    /// The time of each method's last wrong signature.
+    /// The time of each method's last invalid signature.
     failed_at: BTreeMap<String, Instant>,
 }
 
 impl RateLimit {
-    /// Takes `checks` signature checks from the bucket. Fails and takes none if too few are left for the method.
+    /// Takes `checks` signature checks from the bucket. Fails without taking any if the auth method's share has too few
+    /// left.
     pub(super) fn take(&mut self, now: Instant, method: &str, checks: usize) -> Result<(), Error> {
         let cost = (Duration::from_secs(1) / PER_SECOND).saturating_mul(u32::try_from(checks).unwrap_or(u32::MAX));
         let full_at = self.full_at.max(now) + cost;
@@ -61,7 +64,7 @@ impl RateLimit {
         Ok(())
     }
 
-    /// Records a wrong signature.
+    /// Records an invalid signature.
     pub(super) fn record_failure(&mut self, now: Instant, method: &str) {
         self.failed_at.retain(|_, at| now < *at + BURST);
         self.failed_at.insert(method.to_owned(), now);

@@ -1,19 +1,22 @@
-//! Servers that have found each other bootstrap a cluster, once there are as many as they were told to expect.
+//! The bootstrap protocol. Servers use it to form a cluster once `bootstrap_expect` of them have found each other.
 //!
-//! This must never yield two clusters, despite partitions, losses and crashes. The server with the lowest ID proposes
-//! the exact members to each of them, and bootstraps only once all have promised to take part. Two proposals that share
-//! a server cannot both be carried out:
+//! The protocol must never produce two clusters, despite partitions, message loss and crashes. The server with the
+//! lowest ID proposes an exact member list to each member. It bootstraps only once all members have promised to take
+//! part. If two proposals have a server in common, the following rules ensure that at most one is carried out:
 //!
-//! - A server is bound by one promise at a time. It writes the promise to its disk before it sends it, and takes part in no
-//!   other bootstrap until the proposer withdraws; or has left the pool for good, or been replaced by another of its name.
-//! - A proposer withdraws only what it will never carry out: it forgets the proposal. If it crashes, it has either bootstrapped the
-//!   cluster, and then its log says so; or its proposal is void, and it says that to whoever reminds it.
-//! - A server that was ever part of a cluster promises nothing, and tells the proposer, which then waits to be
-//!   added to that cluster, as long as that server is in its pool.
+//! - A server is bound by at most one promise, and persists the promise before sending it. The server takes part in no
+//!   other bootstrap until the proposer withdraws, leaves the pool permanently, or is replaced by another server with
+//!   the same name.
+//! - A proposer withdraws a proposal only if it will never carry the proposal out, and then forgets the proposal. If
+//!   the proposer crashes, its log shows whether it has bootstrapped the cluster. If it has not, the proposal is void,
+//!   and the proposer answers any resent promise with a withdrawal.
+//! - A server that has ever been part of a cluster declines all proposals. As long as the declining server is in the
+//!   pool, the proposer waits to be added to that server's cluster.
 //!
-//! As a pool takes a moment to come together, a server does not accept a proposal that leaves out a server which it
-//! sees. A server that sees a failed one waits for it to come back, or to be declared gone: it may hold a cluster's
-//! log.
+//! A gossip pool takes a moment to converge, so a proposer may not know all servers yet. A server therefore rejects a
+//! proposal unless it includes every server that is visible in the pool. If the pool contains a failed server, the
+//! others wait until that server returns or is forced to leave. The reason is that the failed server may hold the log
+//! of an existing cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -39,18 +42,18 @@ use crate::time::Instant;
 /// The state file that holds a promise.
 const FILE: &str = "founding";
 
-/// Bootstraps a cluster together with others.
+/// One server's state in the bootstrap protocol.
 #[derive(Debug, Default)]
 pub(super) struct Bootstrapper {
-    /// Our own proposal.
+    /// This server's own proposal.
     proposal: Option<Proposal>,
-    /// Our promise to another proposer.
+    /// This server's promise to another proposer.
     promise: Option<Promise>,
-    /// Servers that belong to a cluster, or once did.
+    /// The servers that belong or once belonged to a cluster.
     settled: BTreeSet<PeerId>,
     /// The time of the next resend.
     next: Option<Instant>,
-    /// The obstacle that was last reported.
+    /// The last reported reason for not bootstrapping.
     reported: Option<ServerEvent>,
 }
 
@@ -62,7 +65,7 @@ struct Proposal {
     promised: BTreeSet<PeerId>,
 }
 
-/// A promise to take part in no other bootstrap.
+/// A promise not to take part in any other bootstrap.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Promise {
     proposer: PeerId,
@@ -73,16 +76,16 @@ struct Promise {
     is_durable: bool,
 }
 
-/// The reason why nothing is proposed.
+/// The reason why this server makes no proposal.
 #[derive(Debug, PartialEq, Eq)]
 enum Wait {
-    /// One that resolves itself.
+    /// A reason that needs no action and is not reported.
     Quietly,
-    /// One that the operator should know.
+    /// A reason that is reported to the operator.
     Report(ServerEvent),
 }
 
-/// The surroundings of a bootstrap.
+/// The agent state that the bootstrap protocol needs.
 pub(super) struct BootstrapContext<'a> {
     pub(super) agent: &'a mut Context,
     pub(super) raft: &'a RaftView<'a>,
@@ -91,7 +94,7 @@ pub(super) struct BootstrapContext<'a> {
 }
 
 impl BootstrapContext<'_> {
-    /// Returns the servers in the pool, whatever has become of them.
+    /// Returns the servers in the pool, in any state.
     fn servers(&self) -> impl Iterator<Item = ServerInfo> + '_ {
         ServerInfo::all(self.gossip, &self.agent.config.datacenter)
     }
@@ -100,20 +103,20 @@ impl BootstrapContext<'_> {
         self.agent.send_to(to, address, Body::Bootstrap(message));
     }
 
-    /// Returns whether we are to bootstrap a cluster, and belong to none.
+    /// Returns whether this server is configured to bootstrap a cluster and has never belonged to one.
     fn may_bootstrap(&self) -> bool {
         self.agent.config.gossip.bootstrap_expect > 0 && self.raft.is_blank
     }
 }
 
 impl Bootstrapper {
-    /// Restores the promise of the previous run, if there is one.
+    /// Restores the persisted promise, if there is one.
     pub(super) fn recovered(files: &BTreeMap<FileName, Bytes>) -> Self {
         let file = files.get(&format!("{FOLDER}{FILE}")).map(|bytes| state_file::open::<Promise>(bytes));
         let unreadable = Promise { proposer: PeerId::default(), name: String::new(), number: 0, is_durable: true };
         let promise = file.map(|promise| match promise {
             Ok(promise) => Promise { is_durable: true, ..promise },
-            // A damaged promise still binds: better no cluster than two.
+            // A corrupt promise is still binding, because having no cluster is better than having two.
             Err(_) => unreadable,
         });
         Self { promise, ..Self::default() }
@@ -123,10 +126,10 @@ impl Bootstrapper {
         self.next
     }
 
-    /// Advances the bootstrap, unless this server belongs to a cluster.
+    /// Advances the bootstrap, unless this server already belongs to a cluster.
     pub(super) fn poll(&mut self, cx: &mut BootstrapContext<'_>, pool_has_changed: bool) {
         if self.promise.is_none() && self.proposal.is_none() && !cx.may_bootstrap() {
-            // A proposal that was withdrawn may have left a timer.
+            // A withdrawn proposal may have left a timer behind.
             self.next = None;
             return;
         }
@@ -148,18 +151,18 @@ impl Bootstrapper {
         }
     }
 
-    /// Stops, as we belong to a cluster.
+    /// Stops the protocol because this server belongs to a cluster.
     fn stop(&mut self, cx: &mut BootstrapContext<'_>) {
         self.next = None;
         self.proposal = None;
-        // The promise must stay until the log has an entry.
+        // The promise must be kept until the log has an entry.
         if self.promise.is_some() && cx.raft.last_index > Index(0) {
             self.promise = None;
             cx.agent.delete_state(FILE);
         }
     }
 
-    /// Returns the members that a cluster is to begin with, as far as we see, with us as the proposer.
+    /// Returns the initial members that this server should propose, or the reason why it should not propose.
     fn first_members(&self, cx: &BootstrapContext<'_>) -> Result<Configuration, Wait> {
         let config = &cx.agent.config;
         let expect = config.gossip.bootstrap_expect;
@@ -194,11 +197,11 @@ impl Bootstrapper {
             let (found, names) = (members.len(), names.join(", "));
             return Err(Wait::Report(ServerEvent::WaitingForOthers { found, expects: expect, names }));
         }
-        let are_we_first = members.keys().next() == Some(&config.id);
-        if are_we_first { Ok(Configuration::new(members)) } else { Err(Wait::Quietly) }
+        let is_proposer = members.keys().next() == Some(&config.id);
+        if is_proposer { Ok(Configuration::new(members)) } else { Err(Wait::Quietly) }
     }
 
-    /// Makes, replaces or withdraws this server's proposal, according to the pool.
+    /// Creates, replaces or withdraws this server's proposal, based on the current pool.
     fn reconsider(&mut self, cx: &mut BootstrapContext<'_>) {
         let present: BTreeSet<PeerId> = cx.servers().map(|server| server.id).collect();
         self.settled.retain(|id| present.contains(id));
@@ -225,7 +228,7 @@ impl Bootstrapper {
         }
     }
 
-    /// Withdraws this server's proposal for good.
+    /// Permanently withdraws this server's proposal.
     fn withdraw(&mut self, cx: &mut BootstrapContext<'_>) {
         let Some(Proposal { number, configuration, .. }) = self.proposal.take() else { return };
         for (id, address) in others(&configuration, cx.agent.config.id) {
@@ -233,7 +236,8 @@ impl Bootstrapper {
         }
     }
 
-    /// Sends the proposal or the promise that is still unanswered.
+    /// Sends this server's proposal to the servers that have not promised yet. If this server has made a promise
+    /// instead, resends the promise to the proposer.
     fn send_unanswered(&self, cx: &mut Context, gossip: &Gossip) {
         if let Some(Proposal { number, configuration, promised }) = &self.proposal {
             let proposed = BootstrapMessage::Proposed { number: *number, configuration: configuration.clone() };
@@ -252,7 +256,7 @@ impl Bootstrapper {
         }
     }
 
-    /// Bootstraps the cluster if all have promised to take part.
+    /// Bootstraps the cluster if all members have promised to take part.
     fn maybe_bootstrap(&mut self, cx: &mut BootstrapContext<'_>) {
         let all = |proposal: &mut Proposal| proposal.promised.len() == proposal.configuration.servers.len();
         let Some(proposal) = self.proposal.take_if(all) else { return };
@@ -260,7 +264,7 @@ impl Bootstrapper {
         self.next = None;
     }
 
-    /// Handles another server's message about bootstrapping a cluster.
+    /// Handles a bootstrap message from another server.
     pub(super) fn handle_message(
         &mut self,
         cx: &mut BootstrapContext<'_>,
@@ -279,7 +283,8 @@ impl Bootstrapper {
                     }
                     self.maybe_bootstrap(cx);
                 }
-                // Raft is blank, so that proposal was not carried out, and never will be.
+                // This server's raft state is still blank, so the proposal with this number was not carried out and
+                // never will be.
                 _ if cx.raft.is_blank => cx.send_to(from, address, BootstrapMessage::Withdrawn { number }),
                 _ => {}
             },
@@ -290,15 +295,15 @@ impl Bootstrapper {
                 }
             }
             BootstrapMessage::Withdrawn { number } => {
-                let is_meant = |promise: &mut Promise| (promise.proposer, promise.number) == (from, number);
-                if self.promise.take_if(is_meant).is_some() {
+                let is_withdrawn = |promise: &mut Promise| (promise.proposer, promise.number) == (from, number);
+                if self.promise.take_if(is_withdrawn).is_some() {
                     self.release(cx);
                 }
             }
         }
     }
 
-    /// Handles another server's proposal of a cluster's members.
+    /// Handles another server's proposal of the initial members.
     fn handle_proposal(
         &mut self,
         cx: &mut BootstrapContext<'_>,
@@ -311,12 +316,13 @@ impl Bootstrapper {
             return cx.send_to(from, address, BootstrapMessage::Declined { number, settled });
         };
         match &self.promise {
-            // Which of two proposals is the later, only the proposer knows: if it has withdrawn this one, it says so,
-            // and makes the other once more. Until then it may count on us.
+            // Repeat the existing promise, because only the proposer knows which of its two proposals is newer. If the
+            // proposer has withdrawn the promised proposal, it replies with a withdrawal and resends the other
+            // proposal. Until then, the proposer may still rely on the promise.
             Some(Promise { is_durable: true, number, .. }) => {
                 cx.send_to(from, address, BootstrapMessage::Promised { number: *number });
             }
-            // It is being written.
+            // The promise is still being persisted.
             Some(_) => {}
             None => {
                 let promise = Promise { proposer: from, name, number, is_durable: false };
@@ -326,7 +332,7 @@ impl Bootstrapper {
         }
     }
 
-    /// Returns the proposer's name, if we can accept its proposal.
+    /// Returns the proposer's name if this server can accept the proposal.
     fn acceptable(&self, cx: &BootstrapContext<'_>, proposer: PeerId, configuration: &Configuration) -> Option<String> {
         let config = &cx.agent.config;
         let expect = usize::try_from(config.gossip.bootstrap_expect).unwrap_or(usize::MAX);
@@ -344,14 +350,14 @@ impl Bootstrapper {
         here.into_iter().find(|server| all && server.id == proposer).map(|server| server.name.to_string())
     }
 
-    /// Handles the end of a write: our promise is on the disk, or found no room there.
+    /// Handles the outcome of persisting a promise, and sends the promise if it is durable.
     pub(super) fn handle_persisted(&mut self, cx: &mut Context, gossip: &Gossip, number: u64, outcome: JobOutcome) {
         match &mut self.promise {
             Some(promise) if promise.number == number && outcome == JobOutcome::Done => {
                 promise.is_durable = true;
                 self.send_unanswered(cx, gossip);
             }
-            // No server was told of it.
+            // The write failed and the promise was never sent, so it can be dropped.
             Some(promise) if promise.number == number => self.promise = None,
             _ => {}
         }
@@ -370,7 +376,7 @@ impl Bootstrapper {
         }
     }
 
-    /// Deletes the promise, and considers a proposal of this server's own.
+    /// Deletes the promise file and considers making a proposal.
     fn release(&mut self, cx: &mut BootstrapContext<'_>) {
         cx.agent.delete_state(FILE);
         self.next = None;
@@ -394,7 +400,7 @@ mod tests {
     use crate::raft::{Message, MessageKind};
     use crate::recovery::Recovered;
 
-    /// A proposal may be withdrawn again, and leaves a timer behind.
+    /// Checks that the timer left behind by a withdrawn proposal is cleared.
     #[test]
     fn server_that_joins_a_cluster_while_bootstrapping_has_no_timer_left() {
         let mut config = Config::new(PeerId::numbered(1), "n1", "10.0.0.1:8300".parse().unwrap());
@@ -419,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn promise_is_that_of_version_1() {
+    fn promise_format_matches_version_1() {
         state_file::assert_same::<Promise>(include_str!("../../../samples/state-1/founding.txt"));
     }
 }

@@ -1,16 +1,17 @@
-//! The ID of our datacenter, by which others tell it from another one that takes its name.
+//! The protocol that servers use to agree on this datacenter's ID. The ID lets other datacenters tell this datacenter
+//! apart from another one with the same name.
 //!
-//! 1. The leader makes one, once it sees all servers and none of them has one.
-//! 2. The other servers take it over from the leader's tag.
-//! 3. Once all servers of Raft's configuration show the same one, the leader calls it *agreed*, and so do then the others. Only an
-//!    agreed ID is told to other datacenters.
+//! 1. The leader generates an ID if it can see all servers and none of them has an ID.
+//! 2. The other servers adopt the ID from the leader's gossip tag.
+//! 3. Once all servers in the raft configuration advertise the same ID, the leader marks the ID as *agreed*, and the
+//!    other servers do the same. Only an agreed ID is advertised to other datacenters.
 //!
-//! **Leaders that crash in between** may have made several, as each new leader knows only what it sees. Of two IDs that
-//! are not agreed, the smaller one wins on every server. So whoever has shown an ID only ever changes to a smaller one,
-//! and what all servers have shown is the smallest that there is: nobody comes with another one later, but for a server
-//! that was away meanwhile, and an agreed ID wins over its own.
+//! **If leaders crash during these steps**, several IDs may be generated, because a new leader may not see its
+//! predecessor's ID. When two IDs conflict and neither is agreed, every server chooses the smaller one. A server that
+//! has advertised an ID therefore switches only to a smaller ID. Once all servers advertise the same ID, no smaller ID
+//! exists. From then on, only a server that was absent can bring a different ID, and the agreed ID wins that conflict.
 //!
-//! A server writes the ID down before it shows it. So what others have seen outlives a crash.
+//! A server persists an ID before advertising it, so any ID that others have seen survives a crash.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,38 +36,38 @@ use crate::raft::Configuration;
 use crate::rng::Rng;
 use crate::time::{Duration, Instant};
 
-/// The state file with our datacenter's ID.
+/// The state file that holds this datacenter's ID.
 const FILE: &str = "datacenter";
-/// The retry interval after the disk had no room.
+/// The delay before retrying a write that failed because the disk was full.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// The ID of a datacenter, as one of its servers has it. The content of `agent/datacenter`.
+/// One server's record of its datacenter's ID, stored in `agent/datacenter`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct DatacenterId {
     pub(super) id: Uuid,
-    /// All servers of Raft's configuration have shown it.
+    /// Whether all servers in the raft configuration have advertised this ID.
     pub(super) is_agreed: bool,
 }
 
 impl DatacenterId {
-    /// Returns the ID that a server shows in its datacenter's pool.
-    fn shown_by(tags: &Tags) -> Option<Self> {
+    /// Returns the ID that a server advertises in its LAN gossip tags.
+    fn advertised_by(tags: &Tags) -> Option<Self> {
         let tag = |name| tags.get(name).and_then(|id| Uuid::try_parse(id).ok());
         let agreed = tag(DATACENTER_ID_TAG).map(|id| Self { id, is_agreed: true });
         agreed.or_else(|| Some(Self { id: tag(PROPOSED_DATACENTER_ID_TAG)?, is_agreed: false }))
     }
 
-    /// Returns whether a server that has this ID changes to another one.
+    /// Returns whether a server that has this ID must replace it with `other`.
     fn yields_to(self, other: Self) -> bool {
         !self.is_agreed && (other.is_agreed || other.id < self.id)
     }
 }
 
-/// The IDs in the tags of raft's other members.
+/// The datacenter IDs that the other raft members advertise.
 struct Others {
-    /// By server; `None` for one that shows none.
+    /// The ID of each server, or `None` for a server that advertises none.
     shown: BTreeMap<PeerId, Option<DatacenterId>>,
-    /// Whether all of them are alive.
+    /// Whether all the other raft members are alive.
     are_live: bool,
 }
 
@@ -79,41 +80,41 @@ impl Others {
             let Some(known) = shown.get_mut(&server.id) else { continue };
             let is_live = server.status == Status::Alive;
             live += usize::from(is_live);
-            // One server may have had two names: that of the living one counts.
+            // A renamed server appears under two names. Prefer the live member.
             if is_live || known.is_none() {
-                *known = DatacenterId::shown_by(&member.tags);
+                *known = DatacenterId::advertised_by(&member.tags);
             }
         }
         Self { are_live: live >= shown.len(), shown }
     }
 
-    /// Returns the ID that wins among those that are shown.
+    /// Returns the winning ID among those advertised.
     fn best(&self) -> Option<DatacenterId> {
         self.shown.values().flatten().copied().reduce(|best, next| if best.yields_to(next) { next } else { best })
     }
 
-    fn all_show(&self, id: Uuid) -> bool {
+    fn all_advertise(&self, id: Uuid) -> bool {
         self.shown.values().all(|shown| shown.is_some_and(|shown| shown.id == id))
     }
 }
 
-/// The ID of our datacenter, on its way to the disk and to others.
+/// The state of this server's copy of the datacenter ID.
 #[derive(Debug, Default)]
 pub(super) struct OwnDatacenter {
-    /// The ID on the disk and in this server's tags.
+    /// The ID that is on disk and in this server's tags.
     durable: Option<DatacenterId>,
     /// The ID that is being written.
     writing: Option<DatacenterId>,
-    /// The time of the next attempt after the disk had no room.
+    /// The time at which to retry a write that failed because the disk was full.
     retry_at: Option<Instant>,
-    /// Something has changed that the ID may depend on.
+    /// Whether the ID must be re-evaluated because its inputs may have changed.
     is_due: bool,
-    /// The leader and the members of Raft's configuration when we last looked.
+    /// The leader and the raft configuration at the last evaluation.
     seen: (Option<PeerId>, Option<Arc<Configuration>>),
 }
 
 impl OwnDatacenter {
-    /// Restores the ID of the previous run.
+    /// Restores the persisted ID.
     pub(super) fn restore(&mut self, cx: &mut Context, files: &BTreeMap<FileName, Bytes>) {
         self.is_due = true;
         let file = format!("{FOLDER}{FILE}");
@@ -124,7 +125,7 @@ impl OwnDatacenter {
         }
     }
 
-    /// Returns the ID that others are told, if there is one.
+    /// Returns the agreed ID, if there is one.
     pub(super) fn agreed(&self) -> Option<Uuid> {
         self.durable.filter(|own| own.is_agreed).map(|own| own.id)
     }
@@ -133,12 +134,12 @@ impl OwnDatacenter {
         self.retry_at
     }
 
-    /// Handles a member of the LAN pool that has come, gone or changed.
+    /// Schedules a re-evaluation after a member of the LAN pool has joined, left or changed.
     pub(super) const fn handle_changed_member(&mut self) {
         self.is_due = true;
     }
 
-    /// Makes an ID, or takes over another one, if that is due.
+    /// Generates or adopts an ID if necessary, and starts persisting it.
     pub(super) fn poll(&mut self, cx: &mut Context, raft: &RaftView<'_>, lan: &Gossip, rng: &mut Rng) {
         self.is_due |= self.retry_at.take_if(|at| *at <= cx.now).is_some();
         let (leader, members) = (raft.leader, raft.members);
@@ -157,7 +158,7 @@ impl OwnDatacenter {
         }
     }
 
-    /// Returns the ID that we should have.
+    /// Returns the ID that this server should have.
     fn next(&self, cx: &Context, raft: &RaftView<'_>, lan: &Gossip, rng: &mut Rng) -> Option<DatacenterId> {
         if let Some(id) = cx.config.datacenter_id {
             return Some(DatacenterId { id, is_agreed: true });
@@ -169,12 +170,12 @@ impl OwnDatacenter {
                 (Some(own), Some(best)) if own.yields_to(best) => best,
                 (Some(own), _) => own,
                 (None, Some(best)) => best,
-                // An unreachable server may have an ID.
+                // Wait, because an unreachable server may already have an ID.
                 (None, None) if !others.are_live => return None,
                 (None, None) => DatacenterId { id: rng.uuid(), is_agreed: false },
             };
-            // An ID is agreed only once it is durable here, too.
-            own.is_agreed |= self.durable.is_some_and(|shown| shown.id == own.id) && others.all_show(own.id);
+            // An ID counts as agreed only once it is also durable on this server.
+            own.is_agreed |= self.durable.is_some_and(|shown| shown.id == own.id) && others.all_advertise(own.id);
             return Some(own);
         }
         let leaders = raft.leader.and_then(|leader| *others.shown.get(&leader)?);
@@ -182,13 +183,14 @@ impl OwnDatacenter {
             (Some(own), Some(leaders)) if own.id == leaders.id => {
                 Some(DatacenterId { is_agreed: own.is_agreed || leaders.is_agreed, ..own })
             }
-            // Both agreed: our data directory comes from another datacenter.
+            // Keep this server's ID if it takes precedence. If both IDs are agreed, use the leader's ID, because this
+            // server's data directory must then come from another datacenter.
             (Some(own), Some(leaders)) if !own.yields_to(leaders) && !leaders.is_agreed => Some(own),
             (own, leaders) => leaders.or(own),
         }
     }
 
-    /// Handles the end of a write: the ID is on the disk, or found no room there.
+    /// Handles the outcome of persisting the ID.
     pub(super) fn handle_written(&mut self, now: Instant, outcome: JobOutcome) {
         let Some(written) = self.writing.take() else { return };
         if outcome == JobOutcome::Done {
@@ -206,15 +208,16 @@ impl Membership {
         self.own_datacenter.agreed()
     }
 
-    /// Shows the state of this server's scheduled snapshots in its tags.
+    /// Advertises the status of this server's scheduled snapshots in its gossip tags.
     pub(in crate::agent) fn show_backups(&mut self, cx: &Context, report: crate::backup::Report) {
         self.backups = Some(report);
-        self.show_tags(cx);
+        self.update_tags(cx);
     }
 
-    /// Shows the ID of our datacenter in our tags: to other datacenters only once it is agreed. Our neighbours are also
-    /// told by which IDs we know other datacenters whose names are taken, as one of them may have lost its disk.
-    pub(in crate::agent) fn show_tags(&mut self, cx: &Context) {
+    /// Updates this server's gossip tags. The server advertises its datacenter ID in the WAN pool only once the ID is
+    /// agreed. The LAN tags also carry the binding of each contested datacenter name. A server that has lost its disk
+    /// can recover the bindings from those tags.
+    pub(in crate::agent) fn update_tags(&mut self, cx: &Context) {
         let mut identity = cx.config.identity();
         if let Some(own) = self.own_datacenter.durable {
             let tag = if own.is_agreed { DATACENTER_ID_TAG } else { PROPOSED_DATACENTER_ID_TAG };
@@ -230,7 +233,7 @@ impl Membership {
         if let Some(report) = &self.backups {
             report.add_to(&mut identity);
         }
-        // Without room for the ID, others never see it, and go by the name.
+        // If the ID does not fit in the tags, other agents never see it and rely on the name instead.
         let _ = self.gossip.set_tags(cx.now, identity.tags);
         if let (Some(wan), Some(mut identity)) = (&mut self.wan, cx.config.wan_identity())
             && let Some(id) = self.own_datacenter.agreed()
@@ -238,7 +241,7 @@ impl Membership {
             identity.tags.insert(DATACENTER_ID_TAG.to_owned(), id.to_string());
             let _ = wan.gossip.set_tags(cx.now, identity.tags);
         }
-        // Gossip's timers have run for this input, but new tags may have set others.
+        // Gossip's timers have already run for this input, but the new tags may have scheduled more.
         for gossip in self.wan.iter_mut().map(|wan| &mut wan.gossip).chain([&mut self.gossip]) {
             if gossip.poll_timeout().is_some_and(|due| due <= cx.now) {
                 gossip.handle_timeout(cx.now);
@@ -252,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn datacenter_id_is_that_of_version_1() {
+    fn datacenter_id_format_matches_version_1() {
         state_file::assert_same::<DatacenterId>(include_str!("../../../samples/state-1/datacenter.txt"));
     }
 }

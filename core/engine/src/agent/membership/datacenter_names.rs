@@ -1,15 +1,18 @@
-//! Binds the names of datacenters to their IDs. This decides which servers of the WAN pool get the calls for a
-//! datacenter.
+//! Binds datacenter names to datacenter IDs. The bindings determine which servers in the WAN pool receive the calls for
+//! a datacenter.
 //!
-//! - A name is free at first, and all servers under it count.
-//! - Once all live servers under it show the same [ID](super::datacenter_id), the name is **bound** to that ID. From then on only servers with
-//!   that ID count, and those without one that were known under the name before: they run a release that has no IDs.
-//! - A server that has lost its disk binds names that are taken as its neighbours do.
-//! - It is free again once all its servers have left, or were without a disk and are gone.
-//! - Our own name is bound to our own ID, and the servers of the LAN pool count in any case.
+//! - A name is initially unbound, and all servers that claim it are accepted.
+//! - Once all live servers that claim the name advertise the same [ID](super::datacenter_id), the name is **bound** to
+//!   that ID. From then on, only servers with that ID are accepted. Older releases have no IDs, so a server without an
+//!   ID is also accepted if it was already known under the name.
+//! - A name is **contested** if a server claims it but is not accepted. A server that has lost its disk copies the
+//!   bindings of contested names from the other servers in its LAN pool.
+//! - A name becomes unbound again once none of its servers can return. A server cannot return if it has left, or if it
+//!   is gone and had no disk.
+//! - This datacenter's name is bound to its own ID, and the servers in the LAN pool are always accepted.
 //!
-//! This is for accidents, such as a second datacenter with the default name. A server that lies about its ID is stopped
-//! by certificates alone.
+//! This mechanism guards against accidents, such as a second datacenter with the default name. Only certificates can
+//! stop a server that lies about its ID.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,42 +32,44 @@ use crate::io::PoolEvent;
 use crate::peers::server_info::ServerInfo;
 use crate::time::{Duration, Instant};
 
-/// The state file with the names that are bound.
+/// The state file that holds the bindings.
 const FILE: &str = "datacenters";
-/// The delay before an unknown server without an ID is reported: it may be about to join its datacenter.
+/// The delay before reporting an unknown server that has no datacenter ID. Such a server may be about to join its
+/// datacenter.
 const REPORT_AFTER: Duration = Duration::from_secs(60);
-/// The time after the start before an absent server without a disk counts as gone.
+/// The grace period after startup. After this period, a server counts as gone if it is missing from the pool and has no
+/// disk.
 const MISSING_AFTER: Duration = Duration::from_secs(60);
-/// The most names that are bound.
+/// The maximum number of bound names.
 const MAX_NAMES: usize = 1024;
-/// The most servers that are known under one name.
+/// The maximum number of servers that are recorded for one datacenter name.
 const MAX_SERVERS: usize = 256;
 
-/// The state of a server under a bound name.
+/// Whether a known server of a datacenter can return to the pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Presence {
-    /// It is there, or may come back.
+    /// The server is present or may return.
     Lasting,
-    /// It has no disk: once it is gone, it does not come back.
+    /// The server has no disk, so it cannot return once it is gone.
     InMemory,
-    /// It has left.
+    /// The server has left.
     Left,
 }
 
-/// The datacenter to which a name is bound.
+/// The binding of a datacenter name. It holds the datacenter's ID and its known servers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Binding {
     id: Uuid,
     servers: BTreeMap<PeerId, Presence>,
 }
 
-/// The content of `agent/datacenters`, by name.
+/// The bindings by datacenter name, as stored in `agent/datacenters`.
 type Bindings = BTreeMap<String, Binding>;
 
-/// The datacenters that live servers name, with the IDs that they show.
+/// The datacenter name and ID that each live server advertises.
 type LiveServers<'m> = BTreeMap<PeerId, (&'m str, Option<Uuid>)>;
 
-/// A server of the pool, as it describes itself.
+/// A server in the WAN pool, as described by its own tags.
 struct Claimant<'m> {
     member: &'m Member,
     id: PeerId,
@@ -87,7 +92,8 @@ impl<'m> Claimant<'m> {
 }
 
 impl Binding {
-    /// Binds a name if all live servers under it show the same ID, or as our neighbours have `told` us.
+    /// Creates a binding if all live claimants advertise the same ID. Other servers in the LAN pool may have bound the
+    /// name already. In that case, `told` holds the ID that they chose, and that ID takes precedence.
     fn of(claimants: &[Claimant<'_>], told: Option<Uuid>) -> Option<Self> {
         if let Some(id) = told {
             let mut binding = Self { id, servers: BTreeMap::new() };
@@ -101,7 +107,7 @@ impl Binding {
             return None;
         }
         let mut binding = Self { id, servers: BTreeMap::new() };
-        // A failed one comes back as it was, and may have no ID.
+        // Also record failed servers without an ID, because they will return unchanged.
         let known = claimants.iter().filter(|claimant| claimant.datacenter_id.is_none_or(|shown| shown == id));
         known.for_each(|claimant| binding.note(claimant));
         Some(binding)
@@ -121,11 +127,11 @@ impl Binding {
         }
     }
 
-    /// Returns whether none of the datacenter's servers can come back.
+    /// Returns whether none of the datacenter's servers can return.
     fn is_free(&self, name: &str, live: &LiveServers<'_>, counts_missing: bool) -> bool {
         self.servers.iter().all(|(id, presence)| match (presence, live.get(id)) {
             (Presence::Left, _) => true,
-            // It has restarted as another datacenter.
+            // The server has restarted as part of a different datacenter.
             (Presence::InMemory, Some((_, Some(shown)))) if *shown != self.id => true,
             (_, Some((now, _))) => *now != name,
             (Presence::InMemory, None) => counts_missing,
@@ -134,23 +140,24 @@ impl Binding {
     }
 }
 
-/// The names of datacenters, and the servers that are not of the datacenter that they name.
+/// The bindings of datacenter names to IDs, and the known outsiders. An *outsider* is a server that claims to be in a
+/// datacenter to which it does not belong.
 #[derive(Debug, Default)]
 pub(super) struct DatacenterNames {
     bound: Bindings,
     /// The bindings that were last written.
     written: Bindings,
     is_durable: bool,
-    /// Names from the previous run none of whose servers we have met again.
+    /// The names of the datacenters that have not been seen since the restart. These names were restored from disk.
     unmet: BTreeSet<String>,
     started: Instant,
-    /// Members of the pool that are not of the datacenter that they name.
+    /// The names of the outsiders. An outsider is a pool member that wrongly claims to be in a datacenter.
     outsiders: BTreeSet<Name>,
-    /// Those of them that were reported.
+    /// The outsiders that have been reported.
     reported: BTreeMap<Name, PeerId>,
-    /// The names that they have taken, with the IDs to which these are bound.
+    /// The contested datacenter names, each with its bound ID. A name is contested if an outsider claims it.
     taken: BTreeMap<String, Uuid>,
-    /// The servers under a name that is not bound, as they were reported.
+    /// The last reported conflict for each unbound name. The value lists the conflicting servers.
     undecided: BTreeMap<String, String>,
 }
 
@@ -159,7 +166,7 @@ impl DatacenterNames {
         Self { started: now, is_durable: true, ..Self::default() }
     }
 
-    /// Restores the bindings of the previous run.
+    /// Restores the persisted bindings.
     pub(super) fn restore(&mut self, cx: &mut Context, files: &BTreeMap<FileName, Bytes>) {
         let file = format!("{FOLDER}{FILE}");
         match files.get(&file).map(|bytes| state_file::open::<Bindings>(bytes)) {
@@ -174,35 +181,35 @@ impl DatacenterNames {
         }
     }
 
-    /// Returns the datacenter to which a member of the pool belongs. Whoever chooses servers by their datacenter asks
-    /// this.
+    /// Returns the datacenter that a pool member belongs to, or `None` for an outsider. Always use this method to
+    /// select servers by datacenter.
     pub(super) fn datacenter_of<'m>(&self, member: &'m Member) -> Option<&'m str> {
         claimed_datacenter(member).filter(|_| !self.outsiders.contains(&member.name))
     }
 
-    /// Returns whether the previous run knew a datacenter none of whose servers we have met again.
+    /// Returns whether any previously known datacenter has not been seen since the restart.
     pub(super) fn has_unmet(&self) -> bool {
         self.unmet.iter().any(|name| self.bound.contains_key(name))
     }
 
-    /// Returns whether a member was reported as one that is not of the datacenter that it names.
+    /// Returns whether a member has been reported as an outsider.
     pub(super) fn is_reported(&self, member: &Member) -> bool {
         self.reported.contains_key(&member.name)
     }
 
-    /// Returns the names that others have taken, with the IDs to which they are bound.
+    /// Returns the contested datacenter names, each with its bound ID. A name is contested if an outsider claims it.
     pub(super) fn taken(&self) -> impl Iterator<Item = (&str, Uuid)> {
         self.taken.iter().map(|(name, id)| (name.as_str(), *id))
     }
 
-    /// Returns the IDs to which names are bound, as far as a restart does not change that.
+    /// Returns the bindings that are durable on disk.
     pub(super) fn durable(&self) -> impl Iterator<Item = (&str, Uuid)> {
         let written = self.written.iter().filter(|_| self.is_durable);
         written.map(|(name, binding)| (name.as_str(), binding.id))
     }
 
-    /// Updates the bindings from the WAN pool. `own` is the agreed ID of this datacenter, whose pool is `lan`. Returns
-    /// whether anything has changed.
+    /// Updates the bindings from the members of the WAN pool. `own` is this datacenter's agreed ID, and `lan` is this
+    /// datacenter's LAN pool. Returns whether anything has changed.
     pub(super) fn update<'m>(
         &mut self,
         cx: &mut Context,
@@ -222,7 +229,7 @@ impl DatacenterNames {
             }
             by_name.entry(name).or_default().push(claimant);
         }
-        // One server may have had two names: that of the living one counts.
+        // A renamed server appears under two names. Sort the live member last so that it wins.
         by_name.values_mut().for_each(|claimants| claimants.sort_by_key(|claimant| claimant.status.is_live()));
         let ours = by_name.remove(cx.config.datacenter.as_str()).unwrap_or_default();
         self.bind(cx.now, &by_name, &live, lan);
@@ -247,7 +254,7 @@ impl DatacenterNames {
         std::mem::replace(&mut self.outsiders, names) != self.outsiders || is_changed
     }
 
-    /// Binds names, and frees those whose servers are gone for good.
+    /// Binds new datacenter names. Also unbinds a name if its servers are permanently gone.
     fn bind(
         &mut self,
         now: Instant,
@@ -276,13 +283,15 @@ impl DatacenterNames {
         }
     }
 
-    /// Tells the owner of live servers that are not of the datacenter that they name, each with the ID that it should
-    /// have. Those of our own name have none. Returns whether other names are taken than before.
+    /// Reports live outsiders to the driver, and returns whether the set of contested names has changed. Each element
+    /// of `outsiders` holds an outsider and the bound ID of the name that it claims. The ID is `None` if the outsider
+    /// claims this datacenter's name.
     fn report(&mut self, cx: &mut Context, outsiders: &[(&Claimant<'_>, Option<Uuid>)], own: Option<Uuid>) -> bool {
         let (mut reported, mut taken) = (BTreeMap::new(), BTreeMap::new());
         for (Claimant { member, id, status, datacenter_id, .. }, bound) in outsiders {
             let is_known = self.reported.get(&member.name) == Some(id);
-            // We may have no ID to compare with yet, and it may be about to get one.
+            // Report the outsider immediately only if there are two IDs to compare. This datacenter may have no ID yet,
+            // and a server without an ID may be about to get one.
             let is_other = datacenter_id.is_some() && (bound.is_some() || own.is_some());
             let is_certain = status.is_live() && (is_other || member.age(cx.now) >= REPORT_AFTER);
             if is_known || is_certain {
@@ -307,7 +316,7 @@ impl DatacenterNames {
         std::mem::replace(&mut self.taken, taken) != self.taken
     }
 
-    /// Reports servers whose IDs differ under an unbound name.
+    /// Reports servers that claim the same unbound name with different IDs.
     fn report_undecided(&mut self, cx: &mut Context, by_name: &BTreeMap<&str, Vec<Claimant<'_>>>) {
         let mut undecided = BTreeMap::new();
         for (name, claimants) in by_name.iter().filter(|(name, _)| !self.bound.contains_key(**name)) {
@@ -341,8 +350,7 @@ impl DatacenterNames {
         }
     }
 
-    /// Handles the end of a write: the names are on the disk, or found no room there; then they are written again
-    /// when we next look.
+    /// Handles the outcome of persisting the bindings. After a failure, the next update writes them again.
     pub(super) fn handle_written(&mut self, outcome: JobOutcome) {
         self.is_durable = outcome == JobOutcome::Done;
         if !self.is_durable {
@@ -351,12 +359,14 @@ impl DatacenterNames {
     }
 }
 
-/// Returns the tag in which neighbours tell each other to which ID a name is bound that others have taken.
+/// Returns the name of the LAN gossip tag for a contested datacenter name. Servers use the tag to share the ID that the
+/// name is bound to.
 pub(super) fn taken_name_tag(name: &str) -> String {
     format!("{DATACENTER_ID_TAG}:{name}")
 }
 
-/// Returns the ID to which our neighbours have bound a name that is taken, if they say the same.
+/// Returns the ID of a contested datacenter name according to the other servers in the LAN pool. Returns `None` unless
+/// those servers agree.
 fn bound_by_neighbours(lan: &Gossip, name: &str) -> Option<Uuid> {
     let tag = taken_name_tag(name);
     let others = lan.members().filter(|member| member.status().is_live() && member.name != *lan.name());
@@ -365,7 +375,7 @@ fn bound_by_neighbours(lan: &Gossip, name: &str) -> Option<Uuid> {
     told.all(|id| id == first).then_some(first)
 }
 
-/// Returns the datacenter that a member says it belongs to.
+/// Returns the datacenter that a member claims to belong to.
 pub(super) fn claimed_datacenter(member: &Member) -> Option<&str> {
     member.tags.get("dc").map(String::as_str).filter(|name| !name.is_empty())
 }
@@ -381,7 +391,7 @@ mod tests {
     use crate::io::{Notice, Output};
     use crate::rng::Rng;
 
-    /// A server that sees members of other datacenters.
+    /// A server that observes the members of other datacenters.
     struct Observer {
         cx: Context,
         lan: Gossip,
@@ -396,15 +406,15 @@ mod tests {
             Self { cx: Context::new(Arc::new(config), Instant::ZERO), lan, names }
         }
 
-        /// Returns the names of the members that count as servers of `dc1`.
-        fn look(&mut self, at_s: u64, members: &[Member]) -> Vec<String> {
+        /// Updates the bindings and returns the names of the members that are accepted as servers of `dc1`.
+        fn observe(&mut self, at_s: u64, members: &[Member]) -> Vec<String> {
             self.cx.now = Instant::from_millis(at_s * 1000);
             self.names.update(&mut self.cx, members.iter(), (&self.lan, None));
             let counted = members.iter().filter(|member| self.names.datacenter_of(member) == Some("dc1"));
             counted.map(|member| member.name.to_string()).collect()
         }
 
-        /// What the owner was told since the last time.
+        /// Returns the notices emitted since the last call.
         fn told(&mut self) -> Vec<String> {
             let mut told = Vec::new();
             while let Some(output) = self.cx.poll_output() {
@@ -429,7 +439,7 @@ mod tests {
         config
     }
 
-    /// A server of `dc1` that shows this ID, unless it is 0.
+    /// Returns a server of `dc1` that advertises this ID, or no ID if `id` is 0.
     fn server(n: u64, id: u128, state: State) -> Member {
         let identity = config(n, "dc1").wan_identity().unwrap();
         let mut tags = identity.tags;
@@ -448,57 +458,57 @@ mod tests {
     use State::{Alive, Dead, Left};
 
     #[test]
-    fn servers_of_earlier_releases_count_if_they_had_the_name_before() {
+    fn servers_without_an_id_are_accepted_if_already_known() {
         let mut observer = Observer::new();
         let all = |ids: [u128; 3]| [1, 2, 3].map(|n| server(n, ids[n as usize - 1], Alive));
-        assert_eq!(observer.look(0, &all([0, 0, 0])).len(), 3);
-        assert_eq!(observer.look(1, &all([7, 0, 0])).len(), 3, "the others are about to follow");
+        assert_eq!(observer.observe(0, &all([0, 0, 0])).len(), 3);
+        assert_eq!(observer.observe(1, &all([7, 0, 0])).len(), 3, "the others are about to follow");
         assert!(observer.told().is_empty());
-        assert_eq!(observer.look(2, &all([7, 7, 7])).len(), 3);
-        // One goes back to the earlier release, and another agent of that release has the name, too.
+        assert_eq!(observer.observe(2, &all([7, 7, 7])).len(), 3);
+        // Server 2 is downgraded to a release without IDs, and an unknown server of that release also claims the name.
         let others = [server(1, 7, Alive), server(2, 0, Alive), server(4, 0, Alive), server(5, 8, Alive)];
-        assert_eq!(observer.look(3, &others), ["n1.dc1", "n2.dc1"]);
+        assert_eq!(observer.observe(3, &others), ["n1.dc1", "n2.dc1"]);
         let told = observer.told();
         assert!(told.len() == 1 && told[0].contains("n5.dc1"), "{told:?}");
-        assert_eq!(observer.look(60, &others), ["n1.dc1", "n2.dc1"]);
+        assert_eq!(observer.observe(60, &others), ["n1.dc1", "n2.dc1"]);
         let told = observer.told();
         assert!(told.len() == 1 && told[0].contains("n4.dc1"), "only now is it certain: {told:?}");
         observer.restart();
-        assert_eq!(observer.look(70, &others[2..]), Vec::<String>::new());
-        assert_eq!(observer.look(71, &others), ["n1.dc1", "n2.dc1"]);
+        assert_eq!(observer.observe(70, &others[2..]), Vec::<String>::new());
+        assert_eq!(observer.observe(71, &others), ["n1.dc1", "n2.dc1"]);
     }
 
     #[test]
-    fn servers_with_different_ids_all_count_until_the_name_is_bound() {
+    fn servers_with_different_ids_are_all_accepted_until_the_name_is_bound() {
         let mut observer = Observer::new();
         let both = [server(1, 7, Alive), server(2, 8, Alive)];
-        assert_eq!(observer.look(0, &both).len(), 2);
-        assert_eq!(observer.look(1, &both).len(), 2);
+        assert_eq!(observer.observe(0, &both).len(), 2);
+        assert_eq!(observer.observe(1, &both).len(), 2);
         let told = observer.told();
         assert!(told.len() == 1 && told[0].contains("n1.dc1") && told[0].contains("n2.dc1"), "{told:?}");
-        assert_eq!(observer.look(2, &[server(1, 7, Alive), server(2, 8, Dead)]), ["n1.dc1"]);
-        assert_eq!(observer.look(3, &both), ["n1.dc1"]);
+        assert_eq!(observer.observe(2, &[server(1, 7, Alive), server(2, 8, Dead)]), ["n1.dc1"]);
+        assert_eq!(observer.observe(3, &both), ["n1.dc1"]);
     }
 
     #[test]
-    fn name_is_free_once_nobody_can_come_back() {
+    fn name_is_unbound_once_no_server_can_return() {
         for (is_in_memory, gone, is_free) in [(false, Dead, false), (false, Left, true), (true, Dead, true)] {
             let mut observer = Observer::new();
             let first = |state| if is_in_memory { in_memory(server(1, 7, state)) } else { server(1, 7, state) };
-            assert_eq!(observer.look(0, &[first(Alive)]).len(), 1);
-            let next = observer.look(1, &[first(gone), server(2, 8, Alive)]);
+            assert_eq!(observer.observe(0, &[first(Alive)]).len(), 1);
+            let next = observer.observe(1, &[first(gone), server(2, 8, Alive)]);
             assert_eq!(next.contains(&"n2.dc1".to_owned()), is_free, "{is_in_memory} {gone:?}");
-            // After our restart we may have met nobody yet.
+            // After a restart, the observer may not have seen any of the datacenter's servers yet.
             let mut observer = Observer::new();
-            observer.look(0, &[first(Alive)]);
+            observer.observe(0, &[first(Alive)]);
             observer.restart();
-            assert_eq!(observer.look(1, &[server(2, 8, Alive)]), Vec::<String>::new());
-            assert_eq!(observer.look(70, &[server(2, 8, Alive)]).is_empty(), !is_in_memory);
+            assert_eq!(observer.observe(1, &[server(2, 8, Alive)]), Vec::<String>::new());
+            assert_eq!(observer.observe(70, &[server(2, 8, Alive)]).is_empty(), !is_in_memory);
         }
     }
 
     #[test]
-    fn datacenter_names_are_those_of_version_1() {
+    fn datacenter_names_format_matches_version_1() {
         state_file::assert_same::<Bindings>(include_str!("../../../samples/state-1/datacenters.txt"));
     }
 }

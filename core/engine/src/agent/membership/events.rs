@@ -1,11 +1,11 @@
-//! Notices about the events of a gossip pool.
+//! Converts gossip events into notices for the operator.
 
 use std::net::SocketAddr;
 
 use crate::gossip::{Event, Member};
 use crate::io::PoolEvent;
 
-/// Returns the notice for an event, if it has one. `us` is this agent's name in the pool.
+/// Returns the notice for an event, or `None` if the event is not reported. `us` is this agent's name in the pool.
 pub(super) fn reported(event: &Event, us: &str) -> Option<PoolEvent> {
     let known = |member: &Member| -> (String, SocketAddr) { (member.name.to_string(), member.address) };
     Some(match event {

@@ -1,4 +1,5 @@
-//! Joins, on request or by `retry_join`. Each pool has its own.
+//! Joins a gossip pool through other agents, at a client's request or through `retry_join`. Each pool has its own
+//! `Joins` state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -17,34 +18,35 @@ use crate::io::{Notice, Output, PoolEvent};
 use crate::peers::server_info::is_server;
 use crate::time::{Deadlines, Duration, Instant};
 
-/// The most joins at a time that clients have asked for.
+/// The maximum number of client-requested joins that can run concurrently.
 const MAX_JOINS: usize = 64;
-/// The most addresses in one join.
+/// The maximum number of addresses in one join.
 const MAX_ADDRESSES: usize = 256;
-/// The most addresses of one host that are tried.
+/// The maximum number of addresses that are tried for one host name.
 const MAX_PER_HOST: usize = 32;
-/// The timeout of resolving a host name.
+/// The timeout for resolving a host name.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The timeout of a discovery command. The owner's timeout is shorter, so this one matters only if the owner never answers.
+/// The fallback timeout for a discovery command. The driver enforces a shorter timeout, so this one matters only if the
+/// driver never answers.
 const DISCOVER_TIMEOUT: Duration = discovery::TIMEOUT.saturating_add(Duration::from_secs(5));
-/// The pause after the first failure of `retry_join`. It doubles until it reaches the configured interval.
+/// The backoff after the first failure of `retry_join`. The backoff doubles until it reaches the configured interval.
 const FIRST_RETRY: Duration = Duration::from_secs(1);
-/// The error for a command that does not come from the configuration.
+/// The error message for a discovery command that does not come from the configuration.
 const COMMAND_REFUSED: &str = "exec= is allowed only in the settings retry_join and retry_join_wan";
-/// The deadline of a request, which a join never reaches.
+/// The fallback timeout for a join request. The join itself always ends sooner.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A gossip pool that an agent is in.
+/// One of the two gossip pools.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pool {
-    /// All agents of the datacenter.
+    /// The pool of all agents in the datacenter.
     Lan,
-    /// The servers of all datacenters.
+    /// The pool of the servers of all datacenters.
     Wan,
 }
 
 impl Pool {
-    /// Returns our own address in this pool.
+    /// Returns this agent's address in the pool.
     fn own_address(self, config: &Config) -> SocketAddr {
         match (self, &config.wan) {
             (Self::Wan, Some(wan)) => wan.address,
@@ -52,9 +54,9 @@ impl Pool {
         }
     }
 
-    /// Returns whether the pool has the members that this agent needs. In the LAN pool a client agent needs a live
-    /// server, and a server any live member. The WAN pool needs a live server of each other datacenter that has not
-    /// left.
+    /// Returns whether the pool has the members that this agent needs. In the LAN pool, a client agent needs a live
+    /// server, and a server needs any other live member. In the WAN pool, a server needs a live server in every remote
+    /// datacenter that has not left.
     fn is_complete(self, config: &Config, gossip: &Gossip) -> bool {
         let mut others = gossip.members().filter(|member| member.name != *gossip.name());
         match self {
@@ -67,7 +69,7 @@ impl Pool {
                     *datacenters.entry(datacenter).or_default() |= member.status().is_live();
                 }
                 datacenters.remove(config.datacenter.as_str());
-                !datacenters.is_empty() && datacenters.into_values().all(|is_there| is_there)
+                !datacenters.is_empty() && datacenters.into_values().all(|has_live_server| has_live_server)
             }
         }
     }
@@ -80,7 +82,7 @@ impl Pool {
         }
     }
 
-    /// Reports an event of this pool.
+    /// Reports an event in this pool.
     pub(super) fn notify(self, cx: &mut Context, event: PoolEvent) {
         cx.notify(match self {
             Self::Lan => Notice::Pool(event),
@@ -89,27 +91,27 @@ impl Pool {
     }
 }
 
-/// A timer of joins.
+/// A join timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Due {
-    /// The configured agents are joined.
+    /// Join the configured agents.
     Retry,
-    /// The names of hosts that a join still waits for are given up.
+    /// Time out the pending host name lookups of a join.
     Resolve(JoinId),
-    /// The discovery commands that a join still waits for are given up.
+    /// Time out the pending discovery commands of a join.
     Discover(JoinId),
 }
 
 /// The initiator of a join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
-    /// A client.
+    /// A client's request.
     Call(Ticket),
-    /// The configuration.
+    /// The `retry_join` setting.
     Retry,
 }
 
-/// A host whose name was not resolved yet.
+/// A host whose name has not been resolved yet.
 #[derive(Clone, Debug)]
 struct Host {
     name: String,
@@ -118,7 +120,7 @@ struct Host {
     text: String,
 }
 
-/// A join that is under way.
+/// The ID of a join in progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct JoinId(u64);
 
@@ -129,28 +131,28 @@ struct Join {
     commands: BTreeSet<String>,
     hosts: Vec<Host>,
     awaited: BTreeSet<SocketAddr>,
-    /// The number of other agents that have answered.
+    /// The number of other agents that have responded.
     joined: usize,
-    /// The number of addresses that are this agent's own.
+    /// The number of addresses that turned out to be this agent's own.
     own: usize,
     errors: Vec<String>,
     /// The failures of discovery commands, which are reported even if the join succeeds.
     command_errors: Vec<String>,
 }
 
-/// The agent's context, and the pool to be joined.
+/// The agent's context and the pool to join.
 pub(super) struct JoinContext<'a> {
     pub(super) cx: &'a mut Context,
     pub(super) gossip: &'a mut Gossip,
 }
 
-/// All joins of a pool that are under way.
+/// The joins in progress for one pool.
 #[derive(Debug)]
 pub(super) struct Joins {
     pool: Pool,
     last: JoinId,
     open: BTreeMap<JoinId, Join>,
-    /// Names that the owner was asked for.
+    /// The host names that the driver is resolving.
     resolving: BTreeSet<String>,
     /// The number of consecutive failures of `retry_join`.
     attempts: u32,
@@ -159,14 +161,14 @@ pub(super) struct Joins {
     timers: Deadlines<Due>,
 }
 
-/// An agent as a user names it.
+/// The address of an agent, as given by a user.
 enum Address {
     At(SocketAddr),
     Host { name: String, port: u16 },
 }
 
 impl Address {
-    /// Parses an IP address or the name of a host, each with or without a port.
+    /// Parses an IP address or a host name, with an optional port.
     fn parse(text: &str, default_port: u16) -> Self {
         if let Ok(address) = text.parse() {
             return Self::At(address);
@@ -183,7 +185,7 @@ impl Address {
     }
 }
 
-/// Returns whether a host can be called that at all.
+/// Returns whether a string is a plausible host name.
 fn may_be_host(name: &str) -> bool {
     let is_part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     (1..=253).contains(&name.len()) && name.chars().all(is_part)
@@ -194,7 +196,7 @@ fn no_such_host(host: &Host, why: &str) -> String {
 }
 
 impl Joins {
-    /// Returns the joins of an agent that starts.
+    /// Creates the join state at startup, and schedules the first `retry_join` attempt if one is configured.
     pub(super) fn new(pool: Pool, config: &Config, now: Instant) -> Self {
         let mut timers = Deadlines::default();
         if !pool.retry(config).join.is_empty() {
@@ -208,7 +210,7 @@ impl Joins {
         self.timers.next()
     }
 
-    /// Runs the timers that are due. `is_served` says whether a leader is known.
+    /// Runs the timers that are due. `is_served` indicates whether a leader is known.
     pub(super) fn handle_timeout(&mut self, context: &mut JoinContext<'_>, is_leaving: bool, is_served: bool) {
         while let Some(due) = self.timers.pop_due(context.cx.now) {
             match due {
@@ -220,8 +222,9 @@ impl Joins {
         }
     }
 
-    /// Joins the configured addresses, unless the pool is complete and has a leader. Lost servers may have been
-    /// replaced at other addresses, and a pool without a leader may be one half of a split.
+    /// Joins the configured addresses, unless the pool is complete and has a leader. If the pool is incomplete, its
+    /// lost servers may have been replaced at new addresses. If the pool has no leader, it may be one side of a
+    /// partition. Joining again can help in both cases.
     fn retry(&mut self, context: &mut JoinContext<'_>, is_served: bool) {
         let Retry { join, interval, .. } = self.pool.retry(&context.cx.config);
         if self.was_joined && is_served && self.pool.is_complete(&context.cx.config, context.gossip) {
@@ -231,7 +234,7 @@ impl Joins {
         }
     }
 
-    /// Joins others for a client.
+    /// Starts a join that a client has requested.
     pub(super) fn serve(&mut self, context: &mut JoinContext<'_>, ticket: Ticket, addresses: &[String]) -> Served {
         if self.open.len() >= MAX_JOINS || addresses.len() > MAX_ADDRESSES {
             let limit = if addresses.len() > MAX_ADDRESSES { MAX_ADDRESSES } else { MAX_JOINS };
@@ -262,7 +265,8 @@ impl Joins {
         self.maybe_end(context, id);
     }
 
-    /// Adds addresses to a join. Contacts the IP addresses, and has the host names resolved.
+    /// Adds addresses to a join. IP addresses are contacted directly, and host names are sent to the driver for
+    /// resolution.
     fn add_addresses(&mut self, context: &mut JoinContext<'_>, id: JoinId, addresses: &[String]) {
         let Some(join) = self.open.get_mut(&id) else { return };
         let (own, now) = (self.pool.own_address(&context.cx.config), context.cx.now);
@@ -313,7 +317,8 @@ impl Joins {
         self.maybe_end(context, id);
     }
 
-    /// Gives up on commands whose result the owner has not reported in time.
+    /// Marks the pending discovery commands of a join as failed, because the driver has not reported their results in
+    /// time.
     fn give_up_discovering(&mut self, context: &mut JoinContext<'_>, id: JoinId) {
         let Some(join) = self.open.get_mut(&id) else { return };
         let commands = std::mem::take(&mut join.commands);
@@ -321,7 +326,7 @@ impl Joins {
         self.maybe_end(context, id);
     }
 
-    /// Handles the addresses of a host, of which there may be none.
+    /// Handles the result of a host name lookup. `addresses` may be empty.
     pub(super) fn handle_resolved(&mut self, context: &mut JoinContext<'_>, name: &str, addresses: &[IpAddr]) {
         self.resolving.remove(name);
         let own = self.pool.own_address(&context.cx.config);
@@ -348,7 +353,8 @@ impl Joins {
         ids.into_iter().for_each(|id| self.maybe_end(context, id));
     }
 
-    /// Gives up on hosts whose addresses the owner has not found in time.
+    /// Marks the pending host name lookups of a join as failed, because the driver has not reported their results in
+    /// time.
     fn give_up_resolving(&mut self, context: &mut JoinContext<'_>, id: JoinId) {
         let Some(join) = self.open.get_mut(&id) else { return };
         for host in std::mem::take(&mut join.hosts) {
@@ -358,7 +364,7 @@ impl Joins {
         self.maybe_end(context, id);
     }
 
-    /// Handles the answer from an address that was joined, or the reason why there is none.
+    /// Handles the result of an attempt to join an address.
     pub(super) fn handle_result(
         &mut self,
         context: &mut JoinContext<'_>,
@@ -379,7 +385,7 @@ impl Joins {
         ids.into_iter().for_each(|id| self.maybe_end(context, id));
     }
 
-    /// Ends a join that waits for nothing any more.
+    /// Completes a join if it has nothing left to wait for.
     fn maybe_end(&mut self, context: &mut JoinContext<'_>, id: JoinId) {
         let open = &mut self.open;
         if open
@@ -401,7 +407,7 @@ impl Joins {
         }
     }
 
-    /// Ends an attempt of `retry_join`, and schedules the next.
+    /// Completes a `retry_join` attempt and schedules the next one.
     fn end_retry(
         &mut self,
         JoinContext { cx, gossip }: &mut JoinContext<'_>,
@@ -410,14 +416,16 @@ impl Joins {
         errors: Vec<String>,
         command_errors: Vec<String>,
     ) {
-        // Being joined by another agent counts as success, but reaching only our own address does not. Nor do other
-        // members of the WAN pool, which always has this datacenter's servers.
+        // The attempt also counts as a success if another agent has joined this one. Reaching only this agent's own
+        // address does not count. In the WAN pool, having other members does not count either, because that pool always
+        // contains this datacenter's servers.
         let has_other_members = self.pool == Pool::Lan && gossip.live() > 1;
         let is_success = joined > 0 || has_other_members || (errors.is_empty() && command_errors.is_empty());
-        let Retry { interval, max: most, .. } = self.pool.retry(&cx.config);
-        // Agents that start together find each other sooner. With `retry_max`, early attempts would shorten the time that
-        // the operator has allowed.
-        let is_early = !is_success && !self.was_joined && most == 0;
+        let Retry { interval, max: max_attempts, .. } = self.pool.retry(&cx.config);
+        // Retry quickly at first, so that agents that start together find each other sooner. Do not do this if
+        // `retry_max` is set, because quick retries would use up the allowed attempts sooner than the operator
+        // intended.
+        let is_early = !is_success && !self.was_joined && max_attempts == 0;
         let again_in = if is_early { interval.min(FIRST_RETRY * (1 << self.attempts.min(16))) } else { interval };
         self.timers.set(Due::Retry, cx.now + again_in);
         if is_success {
@@ -434,11 +442,11 @@ impl Joins {
         self.attempts = self.attempts.saturating_add(1);
         let (attempt, reason) = (self.attempts, Error::JoinFailed([command_errors, errors].concat()).to_string());
         if self.was_joined {
-            // After one success it retries for ever, and reports only the first failure.
+            // After the first success, retry forever and report only the first of a series of failures.
             if attempt == 1 {
                 self.pool.notify(cx, PoolEvent::RetryFailed { attempt, reason, again_in });
             }
-        } else if own == 0 && most > 0 && attempt >= most {
+        } else if own == 0 && max_attempts > 0 && attempt >= max_attempts {
             self.timers.clear(&Due::Retry);
             self.pool.notify(cx, PoolEvent::GaveUp { attempts: attempt, reason });
         } else {
@@ -452,7 +460,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn agents_are_named_in_many_ways() {
+    fn addresses_are_parsed_in_all_supported_forms() {
         let show = |text: &str| match Address::parse(text, 8301) {
             Address::At(address) => address.to_string(),
             Address::Host { name, port } => format!("host {name} {port}"),

@@ -1,12 +1,18 @@
-//! Keyring operations across the WAN pool and all LAN pools. The server that is asked carries one out in its own two
-//! pools, and asks a server of each other datacenter to do so in its LAN pool.
+//! Keyring operations across the WAN pool and all LAN pools. The server that receives the request performs the
+//! operation in its own two pools. For each other datacenter, it asks one server there to perform the operation in that
+//! datacenter's LAN pool.
 //!
-//! **All pools, or none.** Agents of two datacenters prove to each other that they know a gossip key, so one datacenter
-//! must not go on without the others. A key is used or removed in this order: our own pools agree, the other
-//! datacenters do it, our own pools do it. If something goes wrong anywhere, whoever has done it takes it back. And if
-//! we end in between, all still have a key in common.
+//! **A change applies to all pools or to none.** Agents in different datacenters authenticate each other with a gossip
+//! key, so no datacenter may change keys without the others. Making a key primary or removing a key takes three steps:
 //!
-//! A new key is installed wherever that is possible: it harms nobody.
+//! 1. This server's pools agree to the change.
+//! 2. The other datacenters apply the change.
+//! 3. This server's pools apply the change.
+//!
+//! If any step fails, every pool that applied the change rolls it back. If this server stops partway, all pools still
+//! have a key in common.
+//!
+//! Installing a new key is harmless, so it is done wherever possible and never rolled back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -23,13 +29,13 @@ use crate::id::Ticket;
 use crate::peers::keyring;
 use crate::time::{Duration, Instant};
 
-/// The longest time for an operation: up to four steps in our own pools, the same in other datacenters, and once more
-/// to take it back there.
+/// The maximum duration of an operation. It allows for up to four steps in this server's pools, up to four steps in the
+/// other datacenters, and a rollback in those datacenters.
 pub(in crate::agent) const LONGEST: Duration = Duration::from_secs(60);
-/// The most operations at a time.
+/// The maximum number of concurrent operations.
 const MAX_OPERATIONS: usize = 16;
 
-/// A pool whose keyring an operation concerns, in the order in which results are listed.
+/// A pool that takes part in an operation. Results are listed in the order of the variants.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Part {
     /// The WAN pool.
@@ -43,19 +49,19 @@ enum Part {
 /// The phase of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum KeyPhase {
-    /// All pools list or install a key.
+    /// All pools are listing or installing a key.
     Everywhere,
-    /// This server's pools agree to a change.
+    /// This server's pools are agreeing to the change.
     Own,
-    /// Other datacenters make it.
+    /// The other datacenters are applying the change.
     Elsewhere,
-    /// This server's pools make it.
+    /// This server's pools are applying the change.
     Change,
-    /// The pools that have made it roll it back.
+    /// The pools that applied the change are rolling it back.
     TakeBack,
 }
 
-/// This server's LAN pool, and its WAN pool if that is concerned.
+/// This server's LAN pool, and its WAN pool if the operation includes it.
 pub(super) struct OwnPools<'a> {
     pub(super) lan: &'a mut Gossip,
     pub(super) wan: Option<&'a mut Gossip>,
@@ -71,7 +77,7 @@ impl OwnPools<'_> {
     }
 }
 
-/// An operation that a client, or a server of another datacenter, has asked for.
+/// A keyring operation in progress. The request came from a client, or from a server in another datacenter.
 #[derive(Debug)]
 struct Operation {
     ticket: Ticket,
@@ -81,15 +87,15 @@ struct Operation {
     /// The pools that have not answered in this phase.
     awaited: BTreeSet<Part>,
     rings: BTreeMap<Part, Ring>,
-    /// The IDs of its queries in this server's pools.
+    /// The IDs of the operation's gossip queries in this server's pools.
     queries: BTreeMap<Part, u64>,
     elsewhere: Vec<String>,
-    /// The primary key of our datacenter before the operation.
+    /// This datacenter's primary key before the operation.
     former: Option<String>,
 }
 
 impl Operation {
-    /// Returns the request by which another datacenter takes it back.
+    /// Returns the request that rolls the operation back in another datacenter.
     fn inverse(&self) -> Option<Request> {
         match &self.request {
             Request::Use(_) => self.former.clone().map(Request::Use),
@@ -98,14 +104,15 @@ impl Operation {
         }
     }
 
-    /// Returns whether another datacenter may have made the change. One that names members has taken it back itself.
+    /// Returns whether another datacenter may have applied the change. If a datacenter has reported errors from its
+    /// members, it has already rolled the change back.
     fn may_have_changed(&self, datacenter: &str) -> bool {
         let ring = self.rings.get(&Part::Elsewhere(datacenter.to_owned()));
         ring.is_some_and(|ring| ring.errors.is_empty())
     }
 }
 
-/// All operations on keyrings that are under way.
+/// All keyring operations in progress.
 #[derive(Debug, Default)]
 pub(super) struct KeyOperations {
     last: u64,
@@ -113,8 +120,9 @@ pub(super) struct KeyOperations {
 }
 
 impl KeyOperations {
-    /// Begins an operation in our own pools. `unmet` are members that each should have, and does not, and `elsewhere`
-    /// the datacenters whose servers are asked, too.
+    /// Starts an operation in this server's pools. `unmet` lists the members that were known before a restart and have
+    /// not been seen since, first for the WAN pool and then for the LAN pool. `elsewhere` lists the other datacenters
+    /// that take part.
     pub(super) fn begin(
         &mut self,
         cx: &mut Context,
@@ -165,14 +173,14 @@ impl KeyOperations {
         };
         self.last += 1;
         if !is_staged {
-            let everybody = operation.elsewhere.clone();
-            ask_datacenters(cx, self.last, &mut operation, &everybody, request);
+            let datacenters_to_ask = operation.elsewhere.clone();
+            ask_datacenters(cx, self.last, &mut operation, &datacenters_to_ask, request);
         }
         self.open.insert(self.last, operation);
         Served::Later(Some(cx.now + LONGEST))
     }
 
-    /// Handles the answers of one of our pools, whose members have answered, or had the time to.
+    /// Handles the result from one of this server's pools, once its members have answered or timed out.
     pub(super) fn handle_answers(
         &mut self,
         (config, gossip): (&Config, &Gossip),
@@ -180,8 +188,8 @@ impl KeyOperations {
         outcome: KeyOutcome,
     ) {
         let part = if pool == Pool::Wan { Part::Wan } else { Part::Lan };
-        let is_meant = |operation: &&mut Operation| operation.queries.get(&part) == Some(&query);
-        let Some(operation) = self.open.values_mut().find(is_meant) else { return };
+        let owns_query = |operation: &&mut Operation| operation.queries.get(&part) == Some(&query);
+        let Some(operation) = self.open.values_mut().find(owns_query) else { return };
         if pool == Pool::Lan && config.wan.is_none() {
             operation.rings.insert(Part::Wan, own_ring(config, gossip, &outcome));
         }
@@ -198,7 +206,7 @@ impl KeyOperations {
         operation.rings.insert(part, ring);
     }
 
-    /// Handles the answer of another datacenter, or the reason why there is none.
+    /// Handles another datacenter's reply, which may be an error.
     pub(super) fn handle_reply(&mut self, number: u64, datacenter: &str, reply: Reply) {
         let Some(operation) = self.open.get_mut(&number) else { return };
         let refused =
@@ -216,17 +224,20 @@ impl KeyOperations {
         } else if let (Some(error), Some(made)) = (ring.error(), operation.rings.get_mut(&part))
             && made.error().is_none()
         {
-            // A datacenter that refused the change has its error already.
-            made.refused = Some(format!("the datacenter applied the keyring change, and the rollback failed: {error}"));
+            // Record the failed rollback only if the change had succeeded. A datacenter that rejected the change
+            // already has an error.
+            made.refused =
+                Some(format!("the datacenter applied the keyring change and then failed to roll it back: {error}"));
         }
     }
 
-    /// Adds the datacenters that have become known during the first phase of an operation, such as after a restart.
-    /// Call this before [`poll`](Self::poll). `known` returns the names of all datacenters.
+    /// Adds the datacenters that were discovered during an operation's first phase. A server may discover datacenters
+    /// late, for example after a restart. `known` returns the names of all datacenters. Call this before
+    /// [`poll`](Self::poll).
     pub(super) fn add_datacenters(&mut self, cx: &mut Context, known: impl Fn(&Config) -> Vec<String>) {
         for (number, operation) in &mut self.open {
             let is_first = matches!(operation.phase, KeyPhase::Everywhere | KeyPhase::Own);
-            // An operation for another datacenter's server concerns only our LAN pool.
+            // An operation requested by another datacenter's server affects only this LAN pool.
             if !is_first || !operation.awaited.is_empty() || !operation.queries.contains_key(&Part::Wan) {
                 continue;
             }
@@ -240,7 +251,8 @@ impl KeyOperations {
         }
     }
 
-    /// Advances the operations whose phase is complete, and answers those that have ended.
+    /// Advances each operation that has completed its current phase. If the whole operation has finished, answers its
+    /// request.
     pub(super) fn poll(&mut self, cx: &mut Context, pools: &mut OwnPools<'_>) {
         while let Some(number) =
             self.open.iter().find_map(|(number, operation)| operation.awaited.is_empty().then_some(*number))
@@ -255,7 +267,8 @@ impl KeyOperations {
         }
     }
 
-    /// Begins the next phase of an operation that all have answered. Returns whether there is one.
+    /// Starts the next phase of an operation once all pools have answered. Returns `false` if the operation is
+    /// finished.
     fn advance(cx: &mut Context, pools: &mut OwnPools<'_>, (number, operation): (u64, &mut Operation)) -> bool {
         let is_agreed = operation.rings.values().all(|ring| ring.error().is_none());
         let before = operation.phase;
@@ -263,8 +276,8 @@ impl KeyOperations {
             KeyPhase::Everywhere | KeyPhase::TakeBack => return false,
             KeyPhase::Own if is_agreed && !operation.elsewhere.is_empty() => {
                 operation.phase = KeyPhase::Elsewhere;
-                let (everybody, request) = (operation.elsewhere.clone(), operation.request.clone());
-                ask_datacenters(cx, number, operation, &everybody, &request);
+                let (datacenters_to_ask, request) = (operation.elsewhere.clone(), operation.request.clone());
+                ask_datacenters(cx, number, operation, &datacenters_to_ask, &request);
             }
             KeyPhase::Own | KeyPhase::Elsewhere if is_agreed => {
                 operation.phase = KeyPhase::Change;
@@ -304,7 +317,7 @@ fn ask_datacenters(
     }
 }
 
-/// Sends a decision to those of this server's pools that have not refused the change.
+/// Sends a decision about the change to this server's pools. Skips any pool that has rejected the change.
 fn decide(now: Instant, pools: &mut OwnPools<'_>, operation: &mut Operation, decision: KeyDecision) {
     for (part, query) in &operation.queries {
         let is_open = operation.rings.get(part).is_some_and(|ring| ring.error().is_none());
@@ -315,8 +328,8 @@ fn decide(now: Instant, pools: &mut OwnPools<'_>, operation: &mut Operation, dec
     }
 }
 
-/// Returns the result in the WAN pool if we know no other datacenter: we are its only member,
-/// with the keys of our own.
+/// Builds a substitute for the WAN pool's result, for a server that has no WAN pool. The result lists this server as
+/// the only member, with its LAN keys.
 fn own_ring(config: &Config, gossip: &Gossip, lan: &KeyOutcome) -> Ring {
     let own_error = lan.errors.iter().find(|(name, _)| name.as_str() == config.name.as_str());
     let ours = gossip.encryption().filter(|_| !lan.keys.is_empty()).map(|encryption| encryption.keyring.keys());

@@ -1,4 +1,4 @@
-//! The keys that encrypt gossip: from the configuration or the disk at the start, and written down whenever they
+//! Loads the gossip encryption keys from the disk or the configuration at startup, and persists them whenever they
 //! change.
 
 use std::collections::BTreeMap;
@@ -15,19 +15,19 @@ use crate::io::{Notice, Output, PoolEvent};
 use crate::peers::keyring::{self, LOCAL, REMOTE};
 use crate::time::{Duration, Instant};
 
-/// A keyring that found no room on the disk is written again after this.
+/// The delay before retrying a keyring write that failed because the disk was full.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// The persistence of one pool's keyring.
+/// The persistence state of one pool's keyring.
 #[derive(Debug)]
 pub(super) struct StoredKeyring {
     pool: Pool,
-    /// The revision of the keyring since its last change; 0 before any.
+    /// The revision of the keyring's last change, or 0 if it has not changed.
     revision: u64,
-    /// The time of the next attempt after the disk had no room.
+    /// The time at which to retry a write that failed because the disk was full.
     retry_at: Option<Instant>,
-    /// Whether the keyring is only written once we have met a member by it: the key in the configuration may be a
-    /// mistake.
+    /// Whether the first write of the keyring is still deferred. The configured key may be wrong, so the agent writes
+    /// it only after the key has worked with another member.
     is_unproven: bool,
 }
 
@@ -36,7 +36,8 @@ impl StoredKeyring {
         Self { pool, revision: 0, retry_at: None, is_unproven: false }
     }
 
-    /// Returns the files that have the keyring of this pool. A server that knows no other datacenter keeps both.
+    /// Returns the files that store this pool's keyring. A server without a WAN pool writes its LAN keyring to both
+    /// files.
     fn files(&self, config: &Config) -> &'static [&'static str] {
         match self.pool {
             Pool::Wan => &[REMOTE],
@@ -45,11 +46,12 @@ impl StoredKeyring {
         }
     }
 
-    /// Enables encryption if the disk or the configuration has a key. The disk wins, as keys may have been rotated. A
-    /// configured key is written once it has reached another member.
+    /// Enables encryption if the disk or the configuration has a key. The keys on disk take precedence, because they
+    /// may have been rotated. A key from the configuration is persisted once the agent has used it to reach another
+    /// member.
     ///
     /// # Panics
-    /// If the keyring on the disk cannot be read, which [`recover`](crate::recovery::recover) tells beforehand.
+    /// Panics if the keyring on disk cannot be read, which [`recover`](crate::recovery::recover) detects beforehand.
     pub(super) fn restore(
         &mut self,
         cx: &mut Context,
@@ -71,7 +73,7 @@ impl StoredKeyring {
         let Some(keyring) = found.or_else(configured) else { return };
         let (verify_incoming, verify_outgoing) = (config.verify_incoming, config.verify_outgoing);
         let mut entropy = config.entropy;
-        // The seed and the pool keep nonces distinct even if the owner gives no entropy.
+        // Mixing in the seed and the pool keeps nonces distinct even if the driver provides no entropy.
         entropy.iter_mut().zip(seed.to_le_bytes()).for_each(|(byte, more)| *byte ^= more);
         entropy[31] ^= u8::from(self.pool == Pool::Wan);
         gossip.encrypt(Encryption { keyring, verify_incoming, verify_outgoing }, entropy);
@@ -84,7 +86,7 @@ impl StoredKeyring {
         self.retry_at
     }
 
-    /// Writes the keyring, if that is due.
+    /// Writes the keyring if a deferred write or a retry is due.
     pub(super) fn handle_timeout(&mut self, cx: &mut Context, gossip: &Gossip) {
         let has_met = self.is_unproven && gossip.live() > 1;
         if has_met || self.retry_at.take_if(|at| *at <= cx.now).is_some() {
@@ -92,7 +94,7 @@ impl StoredKeyring {
         }
     }
 
-    /// Writes the changed keyring, before the request is answered.
+    /// Persists a changed keyring. The request that changed the keyring is answered only after the write has completed.
     pub(super) fn handle_changed(&mut self, cx: &mut Context, gossip: &Gossip, revision: u64) {
         self.revision = revision;
         if let Some(encryption) = gossip.encryption().filter(|_| self.pool == Pool::Lan) {
@@ -109,7 +111,7 @@ impl StoredKeyring {
         cx.replace_files(files, &bytes, WhenDurable::Keyring { wan, revision: self.revision });
     }
 
-    /// Handles the end of a write: the keyring is on the disk, or found no room there.
+    /// Handles the outcome of persisting the keyring, and schedules a retry if the disk was full.
     pub(super) fn handle_written(&mut self, now: Instant, gossip: &mut Gossip, revision: u64, outcome: JobOutcome) {
         let is_full = outcome == JobOutcome::NoRoom;
         if is_full {

@@ -1,12 +1,13 @@
-//! The graceful leave:
+//! Leaves the cluster gracefully, in these steps:
 //!
-//! 1. a leader transfers its leadership, so that nobody has to find out that there is no leader;
-//! 2. each pool is told, and tells the others: the leader removes a server that left from raft when that is safe;
-//! 3. a server waits for that a while, as it still counts for the quorum until then;
-//! 4. that we have left is written down, so that a restart does not join again by itself;
-//! 5. whoever asked for it is answered, and the owner told to stop.
+//! 1. A leader transfers its leadership, so that the cluster does not have to detect a missing leader.
+//! 2. The agent announces its intent to leave in each pool. The leader removes a departed server from raft when that is
+//!    safe.
+//! 3. A server waits a while for that removal, because it counts towards the quorum until then.
+//! 4. The agent records on disk that it has left, so that it does not rejoin automatically after a restart.
+//! 5. The agent answers the leave requests and tells the driver to stop.
 //!
-//! A step that times out is skipped: the agent always leaves.
+//! A step that times out is skipped, so the agent always leaves.
 
 use super::{Due, Membership};
 use crate::agent::action::{Action, Served};
@@ -19,25 +20,25 @@ use crate::time::{Duration, Instant};
 
 /// The timeout of the leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest wait for the removal from raft (Consul's grace period).
+/// The maximum time to wait for removal from raft (Consul's grace period).
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The deadline of a request, longer than all steps together.
+/// The timeout of a leave request. It is longer than the timeouts of all steps together.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The wait that a leave is in.
+/// The current step of a leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LeaveStep {
-    /// For another server to lead.
+    /// Waiting for another server to become the leader.
     TransferringLeadership { give_up: Instant },
-    /// For the leave intent to spread in each pool.
+    /// Waiting for the leave intent to spread in each pool.
     Announcing { lan: bool, wan: bool },
-    /// For the leader to remove us from raft.
+    /// Waiting for the leader to remove this server from raft.
     AwaitingRemoval,
-    /// For the leave to be durable.
+    /// Waiting for the leave to be recorded on disk.
     Persisting,
 }
 
-/// A leave in progress, with the requests that wait for it.
+/// A leave in progress, with the requests that are waiting for it.
 #[derive(Debug)]
 pub(super) struct Leaving {
     step: LeaveStep,
@@ -45,7 +46,7 @@ pub(super) struct Leaving {
 }
 
 impl Membership {
-    /// Begins to leave the pool, unless that is under way. The request is answered once the agent has left.
+    /// Starts leaving the pool, unless a leave is already in progress. The request is answered once the agent has left.
     pub(super) fn serve_leave(&mut self, now: Instant, ticket: Ticket) -> Served {
         let leaving = self.leaving.get_or_insert_with(|| {
             self.timers.set(Due::Leave, now);
@@ -55,11 +56,11 @@ impl Membership {
         Served::Later(Some(now + CALL_TIMEOUT))
     }
 
-    /// Takes the next step of the leave, if the state of raft allows it.
+    /// Advances the leave to its next step if raft's state allows it.
     pub(super) fn advance_leaving(&mut self, cx: &mut Context, raft: &RaftView<'_>) {
         match self.leaving.as_ref().map(|leaving| leaving.step) {
             Some(LeaveStep::TransferringLeadership { give_up }) => self.transfer_or_announce(cx, raft, give_up),
-            Some(LeaveStep::AwaitingRemoval) if !is_needed(cx, raft) => self.begin_persisting(cx),
+            Some(LeaveStep::AwaitingRemoval) if !is_raft_member_with_peers(cx, raft) => self.begin_persisting(cx),
             _ => {}
         }
     }
@@ -79,7 +80,7 @@ impl Membership {
     fn transfer_or_announce(&mut self, cx: &mut Context, raft: &RaftView<'_>, give_up: Instant) {
         let others_may_lead = raft.members.voters().any(|id| id != cx.config.id);
         if raft.is_leader() && others_may_lead && cx.now < give_up {
-            // Repeated, as no other server may be prepared yet.
+            // Retry periodically, because no other server may be ready to take over yet.
             cx.act(Action::TransferLeadership);
             let again = give_up.min(cx.now + cx.config.raft.heartbeat_interval);
             return self.timers.set(Due::Leave, again);
@@ -112,7 +113,7 @@ impl Membership {
         if self.leaving.as_ref().map(|leaving| leaving.step) != Some(LeaveStep::Announcing { lan: false, wan: false }) {
             return;
         }
-        if is_needed(cx, raft) {
+        if is_raft_member_with_peers(cx, raft) {
             self.enter_step(LeaveStep::AwaitingRemoval);
             self.timers.set(Due::Leave, cx.now + REMOVAL_TIMEOUT);
         } else {
@@ -126,7 +127,7 @@ impl Membership {
         self.persist_leaving(cx);
     }
 
-    /// Completes the leave, and answers its requests.
+    /// Completes the leave and answers its requests.
     pub(crate) fn handle_leaving_persisted(&mut self, cx: &mut Context) {
         let callers = self.leaving.as_mut().map(|leaving| std::mem::take(&mut leaving.callers));
         for ticket in callers.into_iter().flatten() {
@@ -135,7 +136,7 @@ impl Membership {
         self.has_left = true;
     }
 
-    /// Tells the owner to stop, once all who asked for it are answered.
+    /// Notifies the driver that the agent has left. Call this after the leave requests have been answered.
     pub(crate) fn notify_left(&mut self, cx: &mut Context) {
         if std::mem::take(&mut self.has_left) {
             cx.notify(Notice::Left);
@@ -143,8 +144,8 @@ impl Membership {
     }
 }
 
-/// Returns whether we take part in raft beside others.
-fn is_needed(cx: &Context, raft: &RaftView<'_>) -> bool {
+/// Returns whether this server is a raft member and the cluster also has other servers.
+fn is_raft_member_with_peers(cx: &Context, raft: &RaftView<'_>) -> bool {
     let members = raft.members;
     members.is_member(cx.config.id) && members.servers.len() > 1
 }

@@ -1,22 +1,23 @@
-//! The agent's part in its gossip pool: joining it, leaving it, bootstrapping a cluster out of it, and the servers that
-//! it shows.
+//! The agent's membership in its gossip pools: joining, leaving, bootstrapping a cluster, and choosing among the
+//! servers in the pools.
 //!
 //! | file | subject |
 //! |---|---|
-//! | `join.rs` | joining others: for a client, or as the configuration says |
-//! | `rejoin.rs` | joining the members of the previous run |
-//! | `leave.rs` | leaving for good, step by step |
-//! | `leaving_members.rs` | other members that were leaving, but stay |
+//! | `join.rs` | joining other agents, at a client's request or through `retry_join` |
+//! | `rejoin.rs` | rejoining the members that were known before a restart |
+//! | `leave.rs` | leaving the cluster gracefully |
+//! | `leaving_members.rs` | detecting members that started to leave but stayed |
 //! | `persisted.rs` | the state that survives a restart |
 //! | `keyring.rs` | the keys that encrypt gossip |
-//! | `key_operations.rs` | their replacement in all pools at once |
-//! | `bootstrap.rs` | how servers without a cluster agree on one |
+//! | `key_operations.rs` | keyring operations across all pools |
+//! | `bootstrap.rs` | how servers form a new cluster |
 //! | `router.rs` | server selection for client agents |
-//! | `wan.rs` | the WAN pool, and which of them is asked |
-//! | `datacenter_id.rs` | the ID of our datacenter, on which its servers agree |
+//! | `wan.rs` | the WAN pool, and the routes to remote servers |
+//! | `datacenter_id.rs` | how servers agree on their datacenter's ID |
 //! | `datacenter_names.rs` | the binding of datacenter names to IDs |
 //! | `events.rs` | notices about a pool |
-//! | `view.rs` | what statistics and autopilot see of the pool |
+//! | `view.rs` | the read-only view of the pool, for statistics and autopilot |
+//! | `parsed_tags.rs` | the cache of the members' parsed tags |
 
 mod bootstrap;
 mod datacenter_id;
@@ -27,6 +28,7 @@ pub(super) mod key_operations;
 mod keyring;
 mod leave;
 mod leaving_members;
+mod parsed_tags;
 mod persisted;
 mod rejoin;
 pub(super) mod router;
@@ -47,6 +49,7 @@ use key_operations::{KeyOperations, OwnPools};
 use keyring::StoredKeyring;
 use leave::Leaving;
 use leaving_members::LeavingMembers;
+use parsed_tags::ParsedTags;
 use persisted::PersistedPool;
 use rejoin::Rejoining;
 use router::ServerRouter;
@@ -69,36 +72,37 @@ use crate::protocol::Protocol;
 use crate::rng::Rng;
 use crate::time::{Deadlines, Duration, Instant};
 
-/// The shortest interval between refreshes of the pool view while no member changes.
+/// The minimum interval between refreshes of the pool view. It does not apply if a member has changed.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The shortest interval between two coordinate updates, as in Consul.
+/// The minimum interval between two coordinate updates, as in Consul.
 const COORDINATE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The target rate of coordinate updates from all agents together, as in Consul.
 const COORDINATES_PER_SECOND: u32 = 64;
 
-/// A coordinate that has not changed is sent again after this many intervals, lest the servers have forgotten it.
+/// The number of update intervals before an unchanged coordinate is resent. The agent resends it in case the servers
+/// have lost it.
 const UNCHANGED_INTERVALS: u32 = 40;
 
-/// The Lamport time to skip: in Consul the leader has fired an event before any user does, and tools expect those
-/// numbers.
+/// The number of Lamport ticks to skip at startup. In Consul, the leader fires an event before any user does, so user
+/// events start at a later time. Tools expect the same numbering from Lictor.
 const FIRST_EVENTS: LamportTime = LamportTime(1);
 
-/// A timer of membership.
+/// A membership timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Due {
-    /// The members of the previous run are joined.
+    /// Rejoin the members known before the restart.
     Rejoin,
-    /// A member that had failed in the previous run is tried.
+    /// Try to reconnect to a member that had failed before the restart.
     Reconnect,
-    /// The members are written down.
+    /// Persist the member list.
     PersistMembers,
-    /// The clocks are written again after the disk had no room.
+    /// Retry persisting the Lamport clocks after the disk was full.
     PersistClocks,
-    /// The servers are sent our network coordinate.
+    /// Send this agent's network coordinate to the servers.
     Coordinate,
-    /// A step of leaving has taken too long.
+    /// Time out the current step of leaving.
     Leave,
 }
 
@@ -106,11 +110,11 @@ enum Due {
 #[derive(Debug)]
 pub(super) struct Membership {
     pub(super) gossip: Gossip,
-    /// The server selection of a client agent. Empty on a server.
+    /// The router with which a client agent chooses a server. Empty on a server.
     pub(super) router: ServerRouter,
     bootstrapper: Bootstrapper,
     rng: Rng,
-    /// The WAN pool, if we are in it.
+    /// The WAN pool, if this agent is in it.
     wan: Option<Wan>,
     /// The ID of this datacenter. Unused on a client agent.
     own_datacenter: OwnDatacenter,
@@ -121,25 +125,26 @@ pub(super) struct Membership {
     keyring: StoredKeyring,
     key_operations: KeyOperations,
     leaving: Option<Leaving>,
-    /// We have left: the owner is told in this batch.
+    /// Whether the agent has left the pool. If so, the agent must notify the driver in this batch.
     has_left: bool,
-    /// Whether members have changed since [`take_changed`](Self::take_changed).
+    /// Whether the members have changed since the last call to [`take_changed`](Self::take_changed).
     is_changed: bool,
     leaving_members: LeavingMembers,
     view: Arc<PoolView>,
-    /// Members have come, gone or changed since the view was taken.
+    parsed_tags: ParsedTags,
+    /// Whether the members have changed since the view was created.
     is_view_outdated: bool,
     next_refresh: Instant,
-    /// The coordinate that was last sent to the servers, and for how many intervals it was not sent again.
+    /// The coordinate that was last sent to the servers, and the number of intervals since then.
     sent_coordinate: Option<(NodeCoordinate, u32)>,
-    /// The state of this server's scheduled snapshots, for its tags.
+    /// The status of this server's scheduled snapshots, which the server advertises in its gossip tags.
     backups: Option<crate::backup::Report>,
 }
 
-/// Returns our part in the pool, until we have joined others.
+/// Creates the gossip state for the LAN pool, with this agent as the only member.
 ///
 /// # Panics
-/// If others could not take us in, which [`Config::check`] tells beforehand.
+/// Panics if the agent's identity is invalid, which [`Config::check`] detects beforehand.
 pub(super) fn gossip(config: &Config, rng: Rng, now: Instant) -> Gossip {
     let gossip = Gossip::new(config.gossip.options.clone(), config.identity(), rng, now);
     let mut gossip = gossip.expect("the configuration was validated");
@@ -159,8 +164,10 @@ impl Membership {
         if config.gossip.send_coordinates {
             timers.set(Due::Coordinate, now + rng.duration(COORDINATE_INTERVAL / 2, COORDINATE_INTERVAL));
         }
-        // The seed is drawn only with a WAN pool, so that other agents' random numbers do not depend on it.
+        // Generate the seed only if there is a WAN pool, so that agents without a WAN pool keep the same random
+        // sequence.
         let wan = config.wan.as_ref().and_then(|_| Wan::new(config, rng.u64(), now));
+        let mut parsed_tags = ParsedTags::default();
         Self {
             router: ServerRouter::new(router),
             bootstrapper: Bootstrapper::recovered(files),
@@ -175,7 +182,8 @@ impl Membership {
             has_left: false,
             is_changed: true,
             leaving_members: LeavingMembers::default(),
-            view: Arc::new(view::take(config, &gossip, wan.as_ref())),
+            view: Arc::new(view::take(config, &gossip, wan.as_ref(), &mut parsed_tags)),
+            parsed_tags,
             wan,
             own_datacenter: OwnDatacenter::default(),
             is_view_outdated: false,
@@ -195,7 +203,7 @@ impl Membership {
         Instant::earlier(gossip, Instant::earlier(joins, servers))
     }
 
-    /// Returns the WAN pool, if we are in it.
+    /// Returns the WAN pool, if this agent is in it.
     pub(super) fn wan(&self) -> Option<&Gossip> {
         self.wan.as_ref().map(|wan| &wan.gossip)
     }
@@ -205,12 +213,12 @@ impl Membership {
         &self.view
     }
 
-    /// Returns whether we are leaving the pool, or have left it.
+    /// Returns whether this agent is leaving the pool or has left it.
     pub(super) const fn is_leaving(&self) -> bool {
         self.leaving.is_some()
     }
 
-    /// Carries out a request about the pools; `None` for any other request.
+    /// Serves a request that concerns the gossip pools. Returns `None` for any other request.
     pub(super) fn serve(&mut self, cx: &mut Context, ticket: Ticket, request: &api::Request) -> Option<Served> {
         use api::Request::{Agent, Catalog, Coordinate};
 
@@ -224,7 +232,8 @@ impl Membership {
             }
             Agent(agent::Request::Leave) => return Some(self.serve_leave(cx.now, ticket)),
             Agent(agent::Request::ForceLeave { node, prune }) => {
-                // To clients of Consul 0.7, which know no pruning, an unknown member counts as gone.
+                // An unknown member is an error only when pruning. Clients of Consul 0.7 cannot request pruning, and
+                // they expect success for an unknown member.
                 if !self.force_leave(cx, node, *prune) && *prune {
                     return Some(Served::Now(Err(api::Error::Invalid(format!(
                         "agent: No node found with name '{node}'"
@@ -242,7 +251,7 @@ impl Membership {
         Some(Served::Now(Ok(response)))
     }
 
-    /// Forces a failed member into the left state, in both pools. Returns whether there is a member of this name.
+    /// Forces a failed member into the `left` state in both pools. Returns whether a member with this name exists.
     fn force_leave(&mut self, cx: &Context, node: &str, prune: bool) -> bool {
         let mut is_known = self.gossip.force_leave(cx.now, node, prune) || node == cx.config.name;
         self.persisted.forget(node);
@@ -254,8 +263,8 @@ impl Membership {
         is_known
     }
 
-    /// Runs the timers that are due, handles the events of both pools, and sends their packets. To be called after
-    /// every input.
+    /// Runs the timers that are due, handles the events of both pools, and sends their packets. Call this after every
+    /// input.
     pub(super) fn poll(&mut self, cx: &mut Context, raft: &RaftView<'_>) {
         self.handle_timeouts(cx, raft);
         self.advance_leaving(cx, raft);
@@ -269,12 +278,12 @@ impl Membership {
         self.send_packets(cx);
     }
 
-    /// Returns the names of all datacenters, ours first and then the nearest.
+    /// Returns the names of all datacenters. This datacenter comes first, and the others are ordered by distance.
     pub(super) fn datacenters(&self, config: &Config) -> Vec<String> {
         self.wan.as_ref().map_or_else(|| vec![config.datacenter.clone()], |wan| wan.datacenters(config))
     }
 
-    /// Returns the WAN pool. A server that knows no other datacenter is alone in it.
+    /// Returns the members of the WAN pool. A server without a WAN pool lists only itself.
     fn wan_members(&self, config: &Config) -> Vec<agent::Member> {
         if let Some(wan) = &self.wan {
             return wan.members();
@@ -340,7 +349,7 @@ impl Membership {
         }
     }
 
-    /// Schedules all that depends on the members of the LAN pool.
+    /// Schedules updates of everything that depends on the members of the LAN pool.
     fn note_changed_members(&mut self, now: Instant) {
         (self.is_view_outdated, self.is_changed) = (true, true);
         self.persist_members_soon(now);
@@ -350,13 +359,13 @@ impl Membership {
         }
     }
 
-    /// Handles the answer from an address that was joined, or the reason why there is none.
+    /// Handles the result of an attempt to join an address.
     fn handle_join_result(&mut self, cx: &mut Context, address: SocketAddr, failed: Option<&JoinError>) {
         self.handle_rejoin_result(cx, address, failed.is_none());
         self.joins.handle_result(&mut JoinContext { cx, gossip: &mut self.gossip }, address, failed);
     }
 
-    /// Joins others for a client.
+    /// Serves a client's request to join other agents.
     fn serve_join(&mut self, cx: &mut Context, ticket: Ticket, addresses: &[String], wan: bool) -> Served {
         if wan && !cx.config.server {
             return Served::Now(Err(Error::NotAServer));
@@ -379,7 +388,7 @@ impl Membership {
         }
     }
 
-    /// Handles the addresses of a host, of which there may be none.
+    /// Handles the result of a host name lookup. `addresses` may be empty.
     pub(super) fn handle_resolved(&mut self, cx: &mut Context, name: &str, addresses: &[IpAddr]) {
         self.joins.handle_resolved(&mut JoinContext { cx, gossip: &mut self.gossip }, name, addresses);
         if let Some(wan) = &mut self.wan {
@@ -387,7 +396,7 @@ impl Membership {
         }
     }
 
-    /// Handles gossip among the servers of all datacenters.
+    /// Handles incoming WAN gossip.
     pub(super) fn handle_wan(&mut self, now: Instant, received: &Received) {
         if let Some(wan) = &mut self.wan {
             wan.handle_received(now, received);
@@ -407,69 +416,69 @@ impl Membership {
             self.handle_left_wan(cx, raft);
         }
         if let Some(gone) = gone {
-            self.show_tags(cx);
+            self.update_tags(cx);
             cx.act(Action::RemoteServersLost(gone));
         }
     }
 
-    /// Returns the router of another datacenter; `None` if there is no such datacenter.
+    /// Returns the router for a remote datacenter, or `None` if the datacenter is unknown.
     pub(super) fn remote_router(&self, datacenter: &str) -> Option<&ServerRouter> {
         self.wan.as_ref()?.router(datacenter)
     }
 
-    /// Returns the router that chooses the server for a call to `datacenter`. A server has none for its own: it follows
-    /// raft.
+    /// Returns the router that chooses the server for a call to `datacenter`. A server has no router for its own
+    /// datacenter, because it learns the leader from raft.
     pub(super) fn router_for(&mut self, config: &Config, datacenter: Option<&str>) -> Option<&mut ServerRouter> {
         if config.server { self.wan.as_mut()?.router_mut(datacenter?) } else { Some(&mut self.router) }
     }
 
-    /// Tells all routers that the connection to an address has ended.
+    /// Notifies all routers that the connection to an address was closed.
     pub(super) fn handle_disconnected(&mut self, address: SocketAddr) {
         let remote = self.wan.iter_mut().flat_map(|wan| wan.routers_mut());
         remote.chain([&mut self.router]).for_each(|router| router.handle_disconnected(address));
     }
 
-    /// Returns the datacenter and the address of a server of another one.
+    /// Returns the datacenter and address of a remote server.
     pub(super) fn find_remote_server(&self, id: PeerId) -> Option<(&str, SocketAddr)> {
         self.wan.as_ref()?.find(id)
     }
 
-    /// Returns the servers of another datacenter that calls from here go to.
+    /// Returns the servers that can receive this agent's calls for a remote datacenter.
     pub(super) fn servers_of(&self, datacenter: &str) -> Vec<PeerId> {
         self.wan.as_ref().map(|wan| wan.servers_of(datacenter)).unwrap_or_default()
     }
 
-    /// Returns the IDs to which the names of other datacenters are bound, as far as a restart does not change that.
+    /// Returns the name and ID of each remote datacenter whose binding is persisted.
     pub(super) fn datacenter_ids(&self) -> impl Iterator<Item = (&str, Uuid)> {
         self.wan.iter().flat_map(|wan| wan.names.durable())
     }
 
-    /// Makes the ID of our datacenter, or takes over another one, if that is due.
+    /// Generates or adopts this datacenter's ID if necessary.
     pub(super) fn poll_datacenter_id(&mut self, cx: &mut Context, raft: &RaftView<'_>) {
         self.own_datacenter.poll(cx, raft, &self.gossip, &mut self.rng);
     }
 
-    /// Handles the end of a write: the ID of our datacenter is on the disk, or found no room there.
+    /// Handles the outcome of persisting this datacenter's ID.
     pub(super) fn handle_datacenter_id_written(&mut self, cx: &Context, outcome: JobOutcome) {
         self.own_datacenter.handle_written(cx.now, outcome);
-        self.show_tags(cx);
+        self.update_tags(cx);
     }
 
-    /// Handles the end of a write: the names of other datacenters are on the disk, or found no room there.
+    /// Handles the outcome of persisting the bindings of datacenter names.
     pub(super) fn handle_datacenter_names_written(&mut self, outcome: JobOutcome) {
         if let Some(wan) = &mut self.wan {
             wan.names.handle_written(outcome);
         }
     }
 
-    /// Handles the result of a write of `agent/wan`.
+    /// Handles the outcome of writing `agent/wan`.
     pub(super) fn handle_wan_servers_written(&mut self, outcome: JobOutcome) {
         if let Some(wan) = &mut self.wan {
             wan.handle_written(outcome);
         }
     }
 
-    /// Records that a server of another datacenter has sent something.
+    /// Records that a message has arrived from a server in another datacenter.
     pub(super) fn note_remote_contact(&mut self, now: Instant, from: PeerId) {
         if let Some(wan) = &mut self.wan {
             wan.handle_sign_of_life(now, from);
@@ -489,8 +498,8 @@ impl Membership {
         }
     }
 
-    /// Begins an operation on the keys that encrypt gossip. If a server of another datacenter asks, only the keys of
-    /// our datacenter are concerned.
+    /// Starts an operation on the gossip encryption keys. A request from a server in another datacenter affects only
+    /// this datacenter's keys.
     pub(super) fn serve_keyring(
         &mut self,
         cx: &mut Context,
@@ -507,12 +516,12 @@ impl Membership {
         self.key_operations.begin(cx, pools, call, ([unmet_remote, unmet_here], elsewhere))
     }
 
-    /// Handles the result of an operation on the keys of another datacenter, or the reason why there is none.
+    /// Handles a remote datacenter's reply to a keyring operation.
     pub(super) fn handle_remote_keys(&mut self, number: u64, datacenter: &str, reply: Reply) {
         self.key_operations.handle_reply(number, datacenter, reply);
     }
 
-    /// Handles the end of a write: a keyring is on the disk, or found no room there.
+    /// Handles the outcome of persisting a keyring.
     pub(super) fn handle_keyring_written(&mut self, now: Instant, (wan, revision): (bool, u64), outcome: JobOutcome) {
         match &mut self.wan {
             Some(pool) if wan => pool.keyring.handle_written(now, &mut pool.gossip, revision, outcome),
@@ -520,7 +529,7 @@ impl Membership {
         }
     }
 
-    /// Returns whether members have come, gone or changed since this was last asked.
+    /// Returns whether the members have changed since the last call.
     pub(super) fn take_changed(&mut self) -> bool {
         let is_changed = std::mem::take(&mut self.is_changed) || self.leaving_members.any_stays(&self.gossip);
         if is_changed {
@@ -529,19 +538,27 @@ impl Membership {
         is_changed
     }
 
-    /// Returns the servers of our datacenter, whatever has become of them, ourselves included if we are one.
+    /// Returns all servers of this datacenter, whether or not they are alive. The result includes this agent if it is a
+    /// server.
     pub(super) fn servers<'a>(&'a self, config: &'a Config) -> impl Iterator<Item = ServerInfo> + 'a {
         ServerInfo::all(&self.gossip, &config.datacenter)
     }
 
-    /// Returns what keeps a version of the protocol from being in force, one text for each server.
+    /// Returns the servers of our datacenter that are alive and not leaving.
+    pub(super) fn alive_servers(&mut self, config: &Config) -> Vec<ServerInfo> {
+        let mut servers = self.parsed_tags.servers(&self.gossip, &config.datacenter);
+        servers.retain(|server| server.status == Status::Alive);
+        servers
+    }
+
+    /// Returns one message for each server that blocks the upgrade to protocol version `needed`.
     pub(super) fn behind(&self, config: &Config, needed: Protocol) -> Vec<String> {
         let behind = self.servers(config).filter_map(|server| match server.status {
             Status::Left => None,
             _ if server.protocol < needed => {
                 Some(format!("{} supports only protocol version {}", server.name, server.protocol))
             }
-            Status::Failed => Some(format!("{} does not answer", server.name)),
+            Status::Failed => Some(format!("{} is not responding", server.name)),
             _ => None,
         });
         let behind: Vec<String> = behind.collect();
@@ -552,12 +569,12 @@ impl Membership {
         }
     }
 
-    /// Advances the bootstrap, if there is no cluster yet.
+    /// Advances the bootstrap if there is no cluster yet.
     pub(super) fn poll_bootstrap(&mut self, cx: &mut Context, raft: &RaftView<'_>, rng: &mut Rng, is_changed: bool) {
         self.bootstrapper.poll(&mut BootstrapContext { agent: cx, raft, gossip: &self.gossip, rng }, is_changed);
     }
 
-    /// Handles another server's message about bootstrapping a cluster.
+    /// Handles a bootstrap message from another server.
     pub(super) fn handle_bootstrap(
         &mut self,
         cx: &mut Context,
@@ -570,25 +587,26 @@ impl Membership {
         self.bootstrapper.handle_message(&mut cx, from, address, message);
     }
 
-    /// Handles the end of a write: our promise to another server is on the disk, or found no room there.
+    /// Handles the outcome of persisting a bootstrap promise.
     pub(super) fn handle_promise_persisted(&mut self, cx: &mut Context, number: u64, outcome: JobOutcome) {
         self.bootstrapper.handle_persisted(cx, &self.gossip, number, outcome);
     }
 
-    /// Refreshes the view of the pool if members have changed, or the interval has passed.
+    /// Refreshes the view of the pool if the members have changed or the refresh interval has passed.
     pub(super) fn refresh_view(&mut self, cx: &Context) {
         if !self.is_view_outdated && self.next_refresh > cx.now {
             return;
         }
         self.is_view_outdated = false;
         self.next_refresh = cx.now + REFRESH_INTERVAL;
-        let view = view::take(&cx.config, &self.gossip, self.wan.as_ref());
+        let view = view::take(&cx.config, &self.gossip, self.wan.as_ref(), &mut self.parsed_tags);
         if view != *self.view {
             self.view = Arc::new(view);
         }
     }
 
-    /// Returns our network coordinate, unless the servers know it.
+    /// Schedules the next coordinate update, and returns this agent's coordinate. Returns `None` if the servers already
+    /// have that coordinate.
     fn coordinate_to_send(&mut self, cx: &Context) -> Option<NodeCoordinate> {
         let live = u32::try_from(self.gossip.live()).unwrap_or(u32::MAX);
         let interval = COORDINATE_INTERVAL.max(Duration::from_secs(1) * live / COORDINATES_PER_SECOND);
@@ -605,7 +623,8 @@ impl Membership {
         Some(update)
     }
 
-    /// Forgets the coordinate that the servers did not accept, so that it is sent again.
+    /// Handles a coordinate update that the servers did not accept. Forgets that the coordinate was sent, so that it is
+    /// sent again.
     pub(super) fn handle_coordinate_refused(&mut self) {
         self.sent_coordinate = None;
     }
@@ -615,9 +634,9 @@ fn notify(cx: &mut Context, event: PoolEvent) {
     cx.notify(Notice::Pool(event));
 }
 
-/// Returns the WAN coordinates of a server without a WAN pool: only its own.
+/// Returns the WAN coordinates for an agent without a WAN pool. A server lists only its own coordinate.
 fn own_datacenter(config: &Config) -> Datacenter {
-    // The datacenter is named beside the node.
+    // The node name has no datacenter suffix, because the datacenter is a separate field.
     let us = config
         .server
         .then(|| NodeCoordinate { node: config.name.clone(), coordinate: gossip::coordinate::Coordinate::default() });

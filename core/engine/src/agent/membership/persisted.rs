@@ -1,18 +1,20 @@
 //! The persisted state of the gossip pools.
 //!
-//! | file | |
+//! | file | content |
 //! |---|---|
-//! | `agent/members` | the members, to be joined again; and whether we had left |
-//! | `agent/clocks` | the Lamport clocks, so that no event comes twice |
-//! | `agent/wan` | on servers, where those of other datacenters are: see `wan.rs` |
-//! | `agent/datacenter` | on servers, the ID of their datacenter: see `datacenter_id.rs` |
-//! | `agent/datacenters` | on servers, to whom the names of others belong: see `datacenter_names.rs` |
+//! | `agent/members` | the members to rejoin, and whether this agent has left |
+//! | `agent/clocks` | the Lamport clocks, which prevent an event from being delivered twice |
+//! | `agent/wan` | on servers, the addresses of remote servers (see `wan.rs`) |
+//! | `agent/datacenter` | on servers, the ID of their datacenter (see `datacenter_id.rs`) |
+//! | `agent/datacenters` | on servers, the bindings of other datacenters' names (see `datacenter_names.rs`) |
 //!
-//! Members are written at most twice a second, and less often the more there are. The clock of events is
-//! written *before* an event is acted upon: an agent that crashes in between has missed it, but none ever acts twice.
+//! The member list is written at most twice a second, and less often in larger pools. The event clock is written
+//! *before* an event is delivered, so an agent never handles an event twice. The cost is that an agent misses the event
+//! if it crashes between the write and the delivery.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -29,30 +31,30 @@ use crate::time::{Duration, Instant};
 const MEMBERS: &str = "members";
 const CLOCKS: &str = "clocks";
 
-/// The delay between a change of the members and its write.
+/// The delay between a membership change and the write of the member list.
 const WRITE_AFTER: Duration = Duration::from_millis(500);
-/// The number of members that add a second to that delay.
+/// The scaling factor for the write delay. The delay is `WRITE_AFTER` plus `members / MEMBERS_PER_SECOND` seconds.
 const MEMBERS_PER_SECOND: usize = 500;
-/// The retry interval after the disk had no room.
+/// The delay before retrying a write that failed because the disk was full.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
-/// The most events that wait for the disk. Further ones are dropped.
+/// The maximum number of events that can wait for a disk write. Further events are dropped.
 const MAX_HELD: usize = 8192;
 
 /// The content of `agent/members`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct MembersFile {
-    /// Whether the agent has left, and so does not rejoin.
+    /// Whether the agent has left, in which case it does not rejoin.
     left: bool,
     /// All other members.
     members: Vec<PersistedMember>,
 }
 
-/// A member, as it is on the disk.
+/// A member as stored on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PersistedMember {
     name: String,
     pub(super) address: SocketAddr,
-    tags: Tags,
+    tags: Arc<Tags>,
     status: PersistedStatus,
 }
 
@@ -70,33 +72,33 @@ struct ClocksFile {
     events: LamportTime,
 }
 
-/// The persisted state of the LAN pool, and the events that wait for it.
+/// The persisted state of the LAN pool, and the events that are waiting for a write.
 #[derive(Debug, Default)]
 pub(super) struct PersistedPool {
-    /// Members of the previous run that we have not met again.
+    /// The members that were alive before the restart and have not been seen since.
     pub(super) former: Vec<PersistedMember>,
-    /// Unmet members of the previous run that had failed.
+    /// The members that had failed before the restart and have not been seen since.
     pub(super) failed: Vec<PersistedMember>,
-    /// The time at which both lists are dropped.
+    /// The time at which `former` and `failed` are cleared.
     former_until: Instant,
-    /// The clock of events, as far as the disk has it.
+    /// The value of the event clock that is durable on disk.
     durable: LamportTime,
-    /// The clock of events that is being written.
+    /// The value of the event clock that is being written.
     writing: Option<LamportTime>,
-    /// The clock of intents that was last written.
+    /// The value of the intent clock that was last written.
     intents: LamportTime,
-    /// Events that are to be acted upon once their time is on the disk.
+    /// The events that are waiting for delivery. Each is delivered once its Lamport time is on disk.
     held: VecDeque<TimedEvent>,
 }
 
 impl PersistedPool {
-    /// Returns those that we have not met again.
+    /// Returns the members that were known before the restart and have not been seen since.
     pub(super) fn unmet(&self) -> Vec<(Name, SocketAddr)> {
         let all = self.former.iter().chain(&self.failed);
         all.map(|member| (Name::from(member.name.as_str()), member.address)).collect()
     }
 
-    /// Forgets a member of the previous run, as an operator says that it has left.
+    /// Forgets a member that was known before the restart. This is called when an operator forces the member to leave.
     pub(super) fn forget(&mut self, name: &str) {
         let is_other = |member: &PersistedMember| member.name != name;
         self.former.retain(is_other);
@@ -105,7 +107,7 @@ impl PersistedPool {
 }
 
 impl Membership {
-    /// Restores the state of the previous run.
+    /// Restores the persisted membership state at startup.
     pub(crate) fn restore(&mut self, cx: &mut Context, files: &BTreeMap<FileName, Bytes>, seed: u64) {
         self.keyring.restore(cx, &mut self.gossip, files, seed);
         if let Some(wan) = &mut self.wan {
@@ -113,12 +115,13 @@ impl Membership {
         }
         if cx.config.server {
             self.own_datacenter.restore(cx, files);
-            self.show_tags(cx);
+            self.update_tags(cx);
         }
         let members: Option<MembersFile> = cx.read_state(files, MEMBERS);
         let clocks: Option<ClocksFile> = cx.read_state(files, CLOCKS);
         if let Some(ClocksFile { intents, events }) = clocks {
-            // Even after a leave: other members may still spread events that were delivered here.
+            // Restore the clocks even if the agent had left, because other members may still be gossiping about events
+            // that this agent has already delivered.
             self.gossip.restore(intents, events);
             (self.persisted.durable, self.persisted.intents) = (events, intents);
         }
@@ -140,8 +143,8 @@ impl Membership {
         }
     }
 
-    /// Forgets the members of the previous run whose name or address gossip knows again, and all after the reconnect
-    /// timeout.
+    /// Prunes the members that were remembered from before the restart. A member is forgotten once its name or address
+    /// appears in the pool again. The remaining members are forgotten after the reconnect timeout.
     pub(super) fn forget_former(&mut self, now: Instant) {
         if self.persisted.former.is_empty() && self.persisted.failed.is_empty() {
             return;
@@ -158,7 +161,7 @@ impl Membership {
         self.persisted.failed.retain(|member| !is_met(member));
     }
 
-    /// Schedules a write of the members.
+    /// Schedules a write of the member list.
     pub(super) fn persist_members_soon(&mut self, now: Instant) {
         if self.leaving.is_none() && self.timers.get(&Due::PersistMembers).is_none() {
             let more = self.gossip.members().count() / MEMBERS_PER_SECOND;
@@ -176,20 +179,20 @@ impl Membership {
         }
     }
 
-    /// Handles the result of a write of the members. Schedules a retry if the disk was full.
+    /// Handles the outcome of writing the member list, and schedules a retry if the disk was full.
     pub(crate) fn handle_members_written(&mut self, now: Instant, outcome: JobOutcome) {
         if outcome == JobOutcome::NoRoom && self.leaving.is_none() && self.timers.get(&Due::PersistMembers).is_none() {
             self.timers.set(Due::PersistMembers, now + RETRY_AFTER);
         }
     }
 
-    /// Writes down that we have left.
+    /// Records on disk that this agent has left.
     pub(super) fn persist_leaving(&mut self, cx: &mut Context) {
         self.timers.clear(&Due::PersistMembers);
         if let Some(wan) = &mut self.wan {
             wan.persist(cx, true);
         }
-        // Last, as this write completes the leave.
+        // Write this file last, because its write completes the leave.
         let file = self.members_file(cx.now, true);
         cx.write_state(MEMBERS, &file, WhenDurable::Left);
     }
@@ -200,19 +203,19 @@ impl Membership {
         let members = others.map(|member| PersistedMember {
             name: member.name.to_string(),
             address: member.address,
-            tags: Tags::clone(&member.tags),
+            tags: Arc::clone(&member.tags),
             status: match member.status() {
                 Status::Alive | Status::Leaving => PersistedStatus::Here,
                 Status::Failed => PersistedStatus::Failed,
                 Status::Left => PersistedStatus::Left,
             },
         });
-        // Unmet members stay in the file for the next restart.
+        // Members that have not been seen since the restart stay in the file for the next restart.
         let unmet = self.persisted.former.iter().chain(&self.persisted.failed).cloned();
         MembersFile { left, members: members.chain(unmet).collect() }
     }
 
-    /// Holds a user event until its Lamport time is durable, so that no restart delivers it again.
+    /// Holds a user event until its Lamport time is durable, so that it is not delivered again after a restart.
     pub(super) fn hold_event(&mut self, cx: &mut Context, event: TimedEvent) {
         if event.time <= self.persisted.durable {
             return cx.act(Action::Deliver(event));
@@ -232,8 +235,8 @@ impl Membership {
         cx.write_state(CLOCKS, &clocks, WhenDurable::DeliverEvents);
     }
 
-    /// Handles the end of a write: the clocks are on the disk, or found no room there. Delivers the events that were
-    /// held for that.
+    /// Handles the outcome of persisting the clocks. Delivers the events that were waiting for this write, or schedules
+    /// a retry if the disk was full.
     pub(crate) fn handle_clocks_persisted(&mut self, cx: &mut Context, outcome: JobOutcome) {
         let Some(written) = self.persisted.writing.take() else { return };
         if outcome == JobOutcome::NoRoom {
@@ -256,12 +259,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_are_those_of_version_1() {
+    fn members_format_matches_version_1() {
         crate::disk::state_file::assert_same::<MembersFile>(include_str!("../../../samples/state-1/members.txt"));
     }
 
     #[test]
-    fn clocks_are_those_of_version_1() {
+    fn clocks_format_matches_version_1() {
         crate::disk::state_file::assert_same::<ClocksFile>(include_str!("../../../samples/state-1/clocks.txt"));
     }
 }

@@ -1,4 +1,4 @@
-//! Rejoining the members of the previous run.
+//! Rejoins the members that the agent knew before it restarted.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -8,13 +8,13 @@ use crate::agent::context::Context;
 use crate::io::PoolEvent;
 use crate::time::Instant;
 
-/// The most members that are tried at a time.
-const REJOIN_AT_ONCE: usize = 3;
+/// The maximum number of members that are tried concurrently.
+const MAX_CONCURRENT_REJOINS: usize = 3;
 
-/// The attempts to reach members of the previous run.
+/// The state of the attempts to reach previously known members.
 #[derive(Debug, Default)]
 pub(super) struct Rejoining {
-    /// The addresses that are still to be tried.
+    /// The addresses that have not been tried yet.
     former: Vec<SocketAddr>,
     /// The addresses that are being tried.
     trying: BTreeSet<SocketAddr>,
@@ -25,8 +25,8 @@ pub(super) struct Rejoining {
 }
 
 impl Membership {
-    /// Joins unmet members of the previous run, a few at a time, until one answers. The rest is tried later, as the
-    /// pool may have split.
+    /// Contacts the previously known members that have not been seen yet. Tries a few members at a time until one
+    /// responds. The remaining members are tried later, because the pool may be partitioned.
     pub(super) fn rejoin(&mut self, now: Instant) {
         self.forget_former(now);
         if self.leaving.is_some() || self.persisted.former.is_empty() {
@@ -36,8 +36,9 @@ impl Membership {
         self.try_former(now);
     }
 
-    /// Tries one unmet member that had failed in the previous run, as often as gossip tries those that it knows. If all agents restart
-    /// while the network is split, nothing else leads from one half to the other.
+    /// Tries to reconnect to one of the members that had already failed before the restart. Members that have been seen
+    /// since are skipped. This runs at gossip's reconnect interval. If all agents restart during a network partition,
+    /// this is the only way for the two sides to find each other.
     pub(super) fn reconnect(&mut self, cx: &Context) {
         self.forget_former(cx.now);
         let failed = &self.persisted.failed;
@@ -51,7 +52,7 @@ impl Membership {
 
     fn try_former(&mut self, now: Instant) {
         let mut chosen = Vec::new();
-        while chosen.len() < REJOIN_AT_ONCE && !self.rejoining.former.is_empty() {
+        while chosen.len() < MAX_CONCURRENT_REJOINS && !self.rejoining.former.is_empty() {
             let at = usize::try_from(self.rng.below(self.rejoining.former.len() as u64)).unwrap_or(0);
             chosen.push(self.rejoining.former.swap_remove(at));
         }
@@ -59,7 +60,7 @@ impl Membership {
         self.gossip.join(now, chosen);
     }
 
-    /// Handles the answer of a member of the previous run, or its silence.
+    /// Handles the result of an attempt to reach a previously known member.
     pub(super) fn handle_rejoin_result(&mut self, cx: &mut Context, address: SocketAddr, answered: bool) {
         if !self.rejoining.trying.remove(&address) {
             return;

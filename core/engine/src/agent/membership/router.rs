@@ -1,19 +1,22 @@
-//! Server selection for client agents. A server has such a router for each other datacenter, and tracks no leader in
-//! it.
+//! The router of a client agent, which chooses a server for each forwarded call. A server also has one router for each
+//! remote datacenter, but those routers do not track a leader.
 //!
-//! A call for any server goes to the first of a list, which each agent shuffles from time to time to spread the load. A
-//! call for the leader goes to the leader and names its term, so that a write takes effect at most once
-//! (`calls/dedup.rs`). While no leader is known, calls are held and the servers are asked.
+//! If any server may handle a call, the call goes to the first server in the router's list. Each agent shuffles its
+//! list periodically to spread the load. If only the leader may handle a call, the call goes to the leader. Such a call
+//! carries the leader's term, so that a write takes effect at most once (`calls/dedup.rs`). While no leader is known,
+//! the agent holds such calls and asks the servers who the leader is.
 //!
-//! A leader that leaves a call unanswered for half a second is suspect: the servers, itself included, are asked again,
-//! and new calls wait for what they say. Gossip takes longer than that to notice a death; but what it says counts at
-//! once.
+//! If a leader leaves a call unanswered for half a second, it becomes *suspect*. The agent then queries the servers
+//! again, including the leader, and new calls wait for the answers. Gossip takes longer to detect a failure. When
+//! gossip does report a failure, the router acts on it immediately.
 //!
-//! A write whose outcome would be unknown if its server had restarted is sent only to a leader that has confirmed its term, or a server
-//! that has confirmed its run, a moment ago. An idle agent asks first, which takes a round trip.
+//! A write can have an unknown outcome if it is sent to a server that has just restarted. The agent therefore requires
+//! a recent confirmation before it sends a write: a leader must have confirmed its term, or a server its run ID. An
+//! idle agent must request the confirmation first, which costs a round trip.
 //!
-//! If the servers still name that leader after their election timeout, only this agent cannot reach it. One of them
-//! relays the calls until the leader answers again.
+//! The servers may still report the suspect leader after an election timeout has passed. In that case, the leader is
+//! alive and only this agent cannot reach it. One of the servers then relays this agent's calls until the leader
+//! responds again.
 
 use std::net::SocketAddr;
 
@@ -23,32 +26,32 @@ use crate::peers::server_info::ServerInfo;
 use crate::rng::Rng;
 use crate::time::{Duration, Instant};
 
-/// The shortest interval between two shuffles. The longest is half as much again.
+/// The minimum interval between two shuffles of the server list. The maximum interval is 1.5 times as long.
 const SHUFFLE_AFTER: Duration = Duration::from_secs(120);
 
-/// The most agents per second that move to one server by shuffling.
+/// The maximum number of agents per second that shuffling may move to one server.
 const SHUFFLES_PER_SERVER: usize = 64;
 
-/// The most servers that one leader query goes to.
-const ASK_AT_ONCE: usize = 8;
+/// The maximum number of servers that the agent asks at once who the leader is.
+const MAX_QUERIED_SERVERS: usize = 8;
 
-/// The time for which a confirmed run ID is trusted. It is shorter than a restart.
+/// How long a confirmed run ID is trusted. A server cannot restart within this time.
 const RUN_TTL: Duration = Duration::from_millis(100);
 
-/// A server that can be asked.
+/// A server to which calls can be sent.
 #[derive(Clone, Copy, Debug)]
 struct KnownServer {
     id: PeerId,
     address: SocketAddr,
-    /// The time of its last message.
+    /// The time of the server's last message.
     heard: Instant,
-    /// Its run ID; 0 if unknown.
+    /// The server's run ID, or 0 if unknown.
     run: u64,
-    /// The time at which it last confirmed that run.
+    /// The time at which the server last confirmed its run ID.
     run_confirmed: Instant,
 }
 
-/// The servers that a client agent can ask, and the leader among them.
+/// The servers to which an agent can forward calls, and the leader among them.
 #[derive(Debug)]
 pub(crate) struct ServerRouter {
     rng: Rng,
@@ -56,17 +59,18 @@ pub(crate) struct ServerRouter {
     list: Vec<KnownServer>,
     next_shuffle: Option<Instant>,
     leader: Option<LeaderInfo>,
-    /// A leader that has left a call unanswered, and since when. It stays suspect if gossip loses and finds it.
+    /// The suspect leader, and the time at which it became suspect. A leader becomes suspect when it leaves a call
+    /// unanswered. It stays suspect even if it disappears from gossip and returns.
     suspect: Option<(LeaderInfo, Instant)>,
     /// The server that relays calls to the suspect leader.
     relay: Option<PeerId>,
-    /// The last leader that said that it does not lead any more. Other servers may not have noticed.
+    /// The last leader that announced that it had stepped down. Other servers may still report it as the leader.
     former: Option<LeaderInfo>,
     /// The time of the last leader query.
     asked: Option<Instant>,
-    /// The server that last confirmed that it leads a term, and when.
+    /// The latest leadership confirmation: the server that sent it, the term, and the time.
     confirmed: Option<(PeerId, Term, Instant)>,
-    /// The times of the first and the last request for a confirmation that is still missing.
+    /// The times of the first and the latest confirmation request, or `None` if no confirmation is outstanding.
     confirming: Option<(Instant, Instant)>,
 }
 
@@ -86,7 +90,7 @@ impl ServerRouter {
         }
     }
 
-    /// Returns the leader, if one is known that is not suspect.
+    /// Returns the leader, if one is known and is not suspect.
     pub(crate) fn leader(&self) -> Option<LeaderInfo> {
         self.leader.filter(|_| !self.is_leader_suspect())
     }
@@ -95,12 +99,13 @@ impl ServerRouter {
         self.suspect.is_some_and(|(suspect, _)| self.leader.is_none_or(|leader| leader == suspect))
     }
 
-    /// Returns the server that passes calls on to a leader that only we cannot reach.
+    /// Returns the relay server, if there is one. The relay passes calls on to the leader when this agent cannot reach
+    /// the leader directly.
     pub(crate) fn relay(&self) -> Option<PeerId> {
         self.relay.filter(|_| self.is_leader_suspect())
     }
 
-    /// Returns the leader, though it may be suspect.
+    /// Returns the last known leader, even if it is suspect.
     pub(crate) const fn last_leader(&self) -> Option<LeaderInfo> {
         self.leader
     }
@@ -110,7 +115,7 @@ impl ServerRouter {
         self.list.first().map(|server| server.id)
     }
 
-    /// Returns all known servers, in the order in which they are asked.
+    /// Returns all known servers, in order of preference.
     pub(crate) fn ids(&self) -> Vec<PeerId> {
         self.list.iter().map(|server| server.id).collect()
     }
@@ -119,7 +124,7 @@ impl ServerRouter {
         self.list.is_empty()
     }
 
-    /// Returns where a server is.
+    /// Returns a server's address.
     pub(crate) fn address(&self, id: PeerId) -> Option<SocketAddr> {
         let leader = self.leader.filter(|leader| leader.id == id).map(|leader| leader.address);
         leader.or_else(|| self.list.iter().find(|server| server.id == id).map(|server| server.address))
@@ -130,13 +135,13 @@ impl ServerRouter {
         self.list.iter().find(|server| server.id == id).map(|server| server.heard)
     }
 
-    /// Returns the run of a server that has confirmed it a moment ago; else 0.
+    /// Returns a server's run ID if it was confirmed within `RUN_TTL`, or 0 otherwise.
     pub(crate) fn run(&self, now: Instant, id: PeerId) -> u64 {
         let known = self.list.iter().find(|server| server.id == id && now.since(server.run_confirmed) < RUN_TTL);
         known.map_or(0, |server| server.run)
     }
 
-    /// Learns the run of a server.
+    /// Records a server's confirmed run ID.
     pub(crate) fn learn_run(&mut self, now: Instant, id: PeerId, run: u64) {
         if let Some(known) = self.list.iter_mut().find(|known| known.id == id) {
             (known.run, known.run_confirmed) = (run, now);
@@ -151,7 +156,8 @@ impl ServerRouter {
         self.leader.is_some_and(is_current)
     }
 
-    /// Records that a server has shown that its present run leads a term. Returns whether calls may be waiting for that.
+    /// Records a server's confirmation that it is the current leader in `term`. Returns whether calls may be waiting
+    /// for this confirmation.
     pub(crate) fn confirm_leader(&mut self, now: Instant, id: PeerId, term: Term) -> bool {
         if self.confirmed.is_some_and(|(_, known, _)| known > term)
             && self.leader.is_none_or(|leader| leader.term != term)
@@ -162,8 +168,8 @@ impl ServerRouter {
         self.confirming.take().is_some()
     }
 
-    /// Returns the leader if it should be asked to confirm its term, at most once in `interval`. Suspects a leader that has not done so
-    /// within `timeout`.
+    /// Returns the leader if it is time to ask the leader to confirm its term. A request is due at most once per
+    /// `interval`. If the leader has not confirmed its term within `timeout`, it becomes suspect.
     pub(crate) fn poll_confirmation(&mut self, now: Instant, interval: Duration, timeout: Duration) -> Option<PeerId> {
         let first = match self.confirming {
             Some((_, last)) if now.since(last) < interval => return None,
@@ -178,7 +184,8 @@ impl ServerRouter {
         self.leader.map(|leader| leader.id)
     }
 
-    /// Forgets what the server at an address has confirmed, and prefers the others, as the connection to it has ended.
+    /// Handles a closed connection: discards the confirmations of the server at this address, and moves that server to
+    /// the end of the list.
     pub(crate) fn handle_disconnected(&mut self, address: SocketAddr) {
         if self.leader.is_some_and(|leader| leader.address == address) {
             self.confirmed = None;
@@ -199,7 +206,7 @@ impl ServerRouter {
         self.next_shuffle
     }
 
-    /// Puts a server at the end of the list: it is not asked again before all others were.
+    /// Moves a server to the end of the list, so that all other servers are tried first.
     pub(crate) fn deprioritize(&mut self, id: PeerId) {
         if let Some(at) = self.list.iter().position(|server| server.id == id) {
             let server = self.list.remove(at);
@@ -208,8 +215,8 @@ impl ServerRouter {
         self.relay.take_if(|relay| *relay == id);
     }
 
-    /// Replaces the list. Known servers keep their order, and new ones get a random position. Returns those that are
-    /// gone.
+    /// Replaces the server list. Known servers keep their order, and new servers get a random position. Returns the
+    /// servers that were removed.
     fn replace(&mut self, live: &[ServerInfo]) -> Vec<PeerId> {
         let mut gone = Vec::new();
         self.list.retain_mut(|known| {
@@ -242,7 +249,7 @@ impl ServerRouter {
         }
     }
 
-    /// Schedules the next shuffle, in a pool of so many members.
+    /// Schedules the next shuffle. `members` is the size of the pool.
     fn plan_shuffle(&mut self, now: Instant, members: usize) {
         self.next_shuffle = (self.list.len() > 1).then(|| {
             let least = self.rng.duration(SHUFFLE_AFTER, SHUFFLE_AFTER * 3 / 2);
@@ -251,15 +258,16 @@ impl ServerRouter {
         });
     }
 
-    /// Learns from a server who leads. Returns whether that is new.
+    /// Records the leader that a server has reported. Returns whether the router now has a new, usable leader.
     fn learn_leader(&mut self, from: PeerId, reported: LeaderInfo) -> bool {
         let is_new = match (self.leader, self.former) {
-            // The suspect leader may have moved.
+            // The suspect leader may have moved to a new address.
             (Some(known), _) if self.is_leader_suspect() && (reported.id, reported.term) == (known.id, known.term) => {
                 reported.address != known.address
             }
             (Some(known), _) => reported.term > known.term,
-            // A former leader is believed about itself. Others may not have noticed that it stepped down.
+            // Trust a former leader if it reports itself as the leader. The same report from another server may be
+            // outdated, because that server may not have noticed the step-down.
             (None, Some(former)) if reported.id == from => reported.term >= former.term,
             (None, Some(former)) => reported.term > former.term,
             (None, None) => true,
@@ -271,18 +279,19 @@ impl ServerRouter {
         is_new && !self.is_leader_suspect()
     }
 
-    /// Makes a server the relay if it still names a leader that has been suspect for `timeout`. Returns whether it did.
+    /// Chooses the server `from` as the relay if that server still reports the suspect leader. The leader must have
+    /// been suspect for at least `timeout`. Returns whether the server became the relay.
     fn find_relay(&mut self, now: Instant, from: PeerId, reported: LeaderInfo, timeout: Duration) -> bool {
-        let misses_nobody =
+        let is_leader_still_reported =
             self.suspect.is_some_and(|(suspect, since)| suspect == reported && now.since(since) >= timeout);
-        if !misses_nobody || from == reported.id || self.relay.is_some() {
+        if !is_leader_still_reported || from == reported.id || self.relay.is_some() {
             return false;
         }
         self.relay = Some(from);
         true
     }
 
-    /// Sets the live servers of a pool with this number of members. Returns those that are gone.
+    /// Sets the live servers, and returns those that were removed. `members` is the size of the pool.
     pub(crate) fn update(&mut self, now: Instant, live: &[ServerInfo], members: usize) -> Vec<PeerId> {
         let gone = self.replace(live);
         if self.next_shuffle.is_none() || self.list.len() < 2 {
@@ -291,7 +300,7 @@ impl ServerRouter {
         gone
     }
 
-    /// Shuffles the list if that is due.
+    /// Shuffles the list if a shuffle is due.
     pub(crate) fn handle_timeout(&mut self, now: Instant, members: usize) {
         if self.next_shuffle.is_some_and(|due| due <= now) {
             self.shuffle();
@@ -299,7 +308,8 @@ impl ServerRouter {
         }
     }
 
-    /// Records that a server has sent something. Returns whether that clears the leader of suspicion.
+    /// Records that a message has arrived from a server. Returns `true` if the message came from the suspect leader and
+    /// cleared the suspicion.
     pub(crate) fn handle_sign_of_life(&mut self, now: Instant, from: PeerId) -> bool {
         if let Some(known) = self.list.iter_mut().find(|known| known.id == from) {
             known.heard = now;
@@ -311,28 +321,29 @@ impl ServerRouter {
         is_cleared
     }
 
-    /// Returns the servers to be asked who leads; none if they were asked a moment ago, less than `interval`.
+    /// Returns the servers to query for the leader. Returns an empty list if the last query was less than `interval`
+    /// ago.
     pub(crate) fn poll_leader_query(&mut self, now: Instant, interval: Duration) -> Vec<PeerId> {
         if self.asked.is_some_and(|asked| now < asked + interval) {
             return Vec::new();
         }
         self.asked = Some(now);
-        // The remaining servers are asked next time.
-        let asked = self.list.iter().take(ASK_AT_ONCE).map(|known| known.id).collect();
-        if self.list.len() > ASK_AT_ONCE {
-            self.list.rotate_left(ASK_AT_ONCE);
+        // Rotate the list so that the remaining servers are queried next time.
+        let asked = self.list.iter().take(MAX_QUERIED_SERVERS).map(|known| known.id).collect();
+        if self.list.len() > MAX_QUERIED_SERVERS {
+            self.list.rotate_left(MAX_QUERIED_SERVERS);
         }
         asked
     }
 
-    /// Suspects the leader, as it should have answered by now.
+    /// Marks the leader as suspect because its response is overdue.
     pub(crate) fn suspect_leader(&mut self, now: Instant) {
         if let Some(leader) = self.leader.filter(|_| !self.is_leader_suspect()) {
             (self.suspect, self.relay) = (Some((leader, now)), None);
         }
     }
 
-    /// Handles a server's answer to a leader query. `timeout` is the longest election timeout. Returns whether there is
+    /// Handles a server's answer to a leader query. `timeout` is the maximum election timeout. Returns whether there is
     /// a new route to the leader.
     pub(crate) fn handle_leader(
         &mut self,
@@ -356,7 +367,7 @@ impl ServerRouter {
             .is_some_and(|reported| self.learn_leader(from, reported) || self.find_relay(now, from, reported, timeout))
     }
 
-    /// Learns that a server does not lead this term, or does so no more.
+    /// Records that a server is not, or is no longer, the leader of this term.
     pub(crate) fn handle_not_leader(&mut self, from: PeerId, term: Term) {
         if let Some(former) = self.leader.take_if(|leader| (leader.id, leader.term) == (from, term)) {
             self.former = Some(former);
@@ -391,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn known_servers_keep_their_order_and_silent_ones_go_last() {
+    fn known_servers_keep_their_order_and_unresponsive_ones_go_last() {
         let mut servers = ServerRouter::new(Rng::seeded(1));
         servers.replace(&[1, 2, 3, 4].map(server));
         let order = ids(&servers);
@@ -404,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn agents_begin_with_different_servers_and_shuffling_moves_them() {
+    fn agents_start_with_different_servers_and_shuffling_moves_them() {
         let firsts = (0..30).map(|seed| {
             let mut servers = ServerRouter::new(Rng::seeded(seed));
             servers.replace(&[1, 2, 3].map(server));
@@ -417,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn shuffling_is_rarer_the_more_agents_there_are() {
+    fn shuffling_is_less_frequent_in_larger_pools() {
         let mut servers = ServerRouter::new(Rng::seeded(1));
         servers.plan_shuffle(Instant::ZERO, 10);
         assert_eq!(servers.next_shuffle, None, "nothing to shuffle");
@@ -444,31 +455,34 @@ mod tests {
     }
 
     #[test]
-    fn leader_that_only_others_reach_is_asked_through_a_relay() {
+    fn leader_that_only_others_can_reach_is_used_through_a_relay() {
         let mut servers = ServerRouter::new(Rng::seeded(1));
         servers.replace(&[1, 2, 3].map(server));
         let ([one, two, three], leader) = ([1, 2, 3].map(PeerId::numbered), leading(1, 4));
         let timeout = Duration::from_secs(2);
-        let told = |servers: &mut ServerRouter, ms, from| {
+        let report_leader = |servers: &mut ServerRouter, ms, from| {
             servers.handle_leader(Instant::from_millis(ms), from, Some(leader), timeout)
         };
-        assert!(told(&mut servers, 0, two));
+        assert!(report_leader(&mut servers, 0, two));
         servers.suspect_leader(Instant::from_millis(500));
         servers.suspect_leader(Instant::from_millis(900));
-        assert!(!told(&mut servers, 2_400, two) && servers.relay().is_none(), "they may not have missed it yet");
-        assert!(told(&mut servers, 2_500, two) && !told(&mut servers, 2_600, three));
+        assert!(
+            !report_leader(&mut servers, 2_400, two) && servers.relay().is_none(),
+            "they may not have missed it yet"
+        );
+        assert!(report_leader(&mut servers, 2_500, two) && !report_leader(&mut servers, 2_600, three));
         assert_eq!((servers.relay(), servers.leader()), (Some(two), None));
         servers.replace(&[2, 3].map(server));
-        assert!(!told(&mut servers, 2_700, three), "gossip has lost it, which makes it no more reachable");
+        assert!(!report_leader(&mut servers, 2_700, three), "gossip has lost it, which makes it no more reachable");
         assert_eq!((servers.relay(), servers.leader()), (Some(two), None));
         servers.deprioritize(two);
-        assert!(told(&mut servers, 2_800, three) && servers.relay() == Some(three));
+        assert!(report_leader(&mut servers, 2_800, three) && servers.relay() == Some(three));
         assert!(servers.handle_sign_of_life(Instant::from_millis(3_000), one));
         assert_eq!((servers.relay(), servers.leader()), (None, Some(leader)));
     }
 
     #[test]
-    fn former_leader_is_not_accepted_on_the_word_of_others() {
+    fn former_leader_is_not_accepted_from_second_hand_reports() {
         let mut servers = ServerRouter::new(Rng::seeded(1));
         servers.replace(&[1, 2, 3].map(server));
         let [one, two, three] = [1, 2, 3].map(PeerId::numbered);

@@ -1,19 +1,16 @@
-//! The view of the gossip pools, for statistics, autopilot and clients.
+//! Builds the read-only view of the gossip pools that statistics, autopilot and API clients use.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use uuid::Uuid;
-
+use super::parsed_tags::ParsedTags;
 use super::wan::Wan;
 use crate::api::agent;
 use crate::config::Config;
 use crate::gossip::{self, Gossip};
-use crate::id::PeerId;
 use crate::peers::pool_view::{PoolView, Section};
-use crate::peers::server_info::{ServerInfo, protocol_of};
+use crate::peers::server_info::ServerInfo;
 
-/// Returns a member as clients see it.
+/// Converts a gossip member into its API form.
 pub(super) fn member(member: &gossip::Member) -> agent::Member {
     agent::Member {
         name: member.name.to_string(),
@@ -29,17 +26,15 @@ pub(super) fn member(member: &gossip::Member) -> agent::Member {
     }
 }
 
-/// Returns a view of the pools, in time linear in their members.
-pub(super) fn take(config: &Config, gossip: &Gossip, wan: Option<&Wan>) -> PoolView {
+/// Builds a view of the pools. This takes time linear in the number of members.
+pub(super) fn take(config: &Config, gossip: &Gossip, wan: Option<&Wan>, parsed: &mut ParsedTags) -> PoolView {
     let us = gossip.member(gossip.name().as_str()).expect("the local agent is always a member of its gossip pool");
     let (mut names, mut failed, mut live_servers) = (BTreeMap::new(), BTreeSet::new(), 0);
-    for other in gossip.members() {
-        let status = other.status();
-        let Some(ServerInfo { id, .. }) = ServerInfo::of(other, &config.datacenter) else { continue };
+    for ServerInfo { id, name, status, .. } in parsed.servers(gossip, &config.datacenter) {
         live_servers += usize::from(status.is_live());
-        // One server may have had two names: that of the living one counts.
+        // A renamed server appears under two names. Prefer the live member.
         if status.is_live() || !names.contains_key(&id) {
-            names.insert(id, other.name.to_string());
+            names.insert(id, name.to_string());
             if status == gossip::Status::Failed {
                 failed.insert(id)
             } else {
@@ -47,21 +42,15 @@ pub(super) fn take(config: &Config, gossip: &Gossip, wan: Option<&Wan>) -> PoolV
             };
         }
     }
-    let remote = wan.into_iter().flat_map(|wan| wan.gossip.members());
-    let live = gossip.members().chain(remote).filter(|member| member.status().is_live());
-    let protocols = live.filter_map(|member| {
-        let id = Uuid::try_parse(member.tags.get(gossip::ID_TAG)?).ok()?;
-        Some((PeerId(id), protocol_of(member)))
-    });
     let statistics = Statistics::of(gossip);
-    // A server without a WAN pool reports one with itself as the only member.
+    // A server without a WAN pool reports a pool with itself as the only member.
     let alone = Statistics { members: 1, encrypted: statistics.encrypted, ..Statistics::default() };
     PoolView {
         member: member(us),
         coordinate: gossip.coordinate().clone(),
         names,
         failed,
-        protocols: Arc::new(protocols.collect()),
+        protocols: parsed.protocols(gossip, wan.map(|wan| &wan.gossip)),
         live_servers,
         lan: statistics.section(),
         wan: config.server.then(|| wan.map_or(alone, |wan| Statistics::of(&wan.gossip)).section()),
@@ -69,7 +58,7 @@ pub(super) fn take(config: &Config, gossip: &Gossip, wan: Option<&Wan>) -> PoolV
     }
 }
 
-/// Statistics of a pool.
+/// The statistics of a pool.
 #[derive(Clone, Copy, Debug, Default)]
 struct Statistics {
     members: usize,
@@ -104,14 +93,15 @@ impl Statistics {
         }
     }
 
-    /// Returns the statistics with Serf's names. Nobody asks the pool anything in that form (`query`).
+    /// Returns the statistics under Serf's names. Lictor does not implement Serf queries, so the `query_*` values are
+    /// constant.
     fn section(self) -> Section {
         let rows = [
             ("members", self.members.to_string()),
             ("failed", self.failed.to_string()),
             ("left", self.left.to_string()),
             ("health_score", self.health.to_string()),
-            // Serf's clocks start at 1, and show the next time.
+            // Serf's clocks start at 1 and report the next value to be used.
             ("event_time", (self.event_time + 1).to_string()),
             ("member_time", (self.member_time + 1).to_string()),
             ("query_time", "1".to_owned()),

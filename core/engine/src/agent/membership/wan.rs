@@ -1,13 +1,13 @@
-//! The WAN pool, which has the servers of all datacenters, and the routes to them.
+//! The WAN gossip pool, which contains the servers of all datacenters, and the routes to those servers.
 //!
-//! **One join is enough.** Whoever joins any server of another datacenter brings both datacenters together: the servers
-//! of one datacenter, which know each other from its own pool, bring each other along into this one. A server that is
-//! back at another address is brought along anew.
+//! **One join is enough.** Joining any server of another datacenter connects both datacenters. The servers of a
+//! datacenter know each other from their LAN pool, and add each other to the WAN pool. If a server comes back at a new
+//! address, the others add it again.
 //!
-//! **A restart needs no join.** A server remembers where those of other datacenters were, and joins them again as long
-//! as it sees none.
+//! **A restart needs no join.** A server persists the addresses of remote servers, and keeps trying them until it has
+//! reached their datacenters again.
 //!
-//! **A name is no proof.** Which servers belong to a datacenter, `datacenter_names.rs` decides.
+//! **A name does not prove membership.** `datacenter_names.rs` decides which servers belong to a datacenter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -38,27 +38,28 @@ use crate::rng::Rng;
 use crate::time::{Duration, Instant};
 use uuid::Uuid;
 
-/// The state file with the servers of other datacenters.
+/// The state file that lists the servers of other datacenters.
 const FILE: &str = "wan";
-/// The interval between checks for servers that are missing in the pool.
+/// The interval between checks for servers that are missing from the pool.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The delay of that check after a change in the LAN pool. Changes often come together.
+/// The delay between a change in the LAN pool and the next check for missing servers. The delay coalesces bursts of
+/// changes.
 const CHECK_AFTER: Duration = Duration::from_millis(100);
-/// The most servers of the previous run that are tried at a time.
-const REJOIN_AT_ONCE: usize = 8;
-/// The most servers that are remembered.
+/// The maximum number of previously known servers that are tried concurrently.
+const MAX_CONCURRENT_REJOINS: usize = 8;
+/// The maximum number of remote servers that are persisted.
 const MAX_REMEMBERED: usize = 256;
 
 /// The content of `agent/wan`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct WanFile {
-    /// Whether the server has left, and so does not rejoin.
+    /// Whether the server has left, in which case it does not rejoin.
     left: bool,
     /// The addresses of the servers of other datacenters.
     servers: BTreeSet<SocketAddr>,
 }
 
-/// The WAN pool.
+/// This server's state in the WAN pool.
 #[derive(Debug)]
 pub(super) struct Wan {
     pub(super) gossip: Gossip,
@@ -66,27 +67,29 @@ pub(super) struct Wan {
     pub(super) keyring: StoredKeyring,
     /// The assignment of servers to datacenters.
     pub(super) names: DatacenterNames,
-    /// The live servers of each other datacenter.
+    /// The router for each remote datacenter. Each router holds that datacenter's live servers.
     routes: BTreeMap<String, ServerRouter>,
     rng: Rng,
-    /// Servers of other datacenters that the previous run knew.
+    /// The addresses of the remote servers that were known before the restart.
     former: Vec<SocketAddr>,
-    /// The content that was last written; `None` after a write has failed.
+    /// The content that was last written, or `None` after a failed write.
     written: Option<WanFile>,
     next_check: Instant,
-    /// Servers have come, gone or changed since the routes were last drawn.
+    /// Whether the pool's members have changed since the routes were last computed.
     is_changed: bool,
     leaving_members: LeavingMembers,
     has_left: bool,
-    /// Whether this server has lost a conflict over its name or ID. Its list of members is stale then.
-    is_outside: bool,
+    /// Whether this server has lost a name or ID conflict with another member. If so, this server's member list is
+    /// stale.
+    has_lost_conflict: bool,
 }
 
 impl Wan {
-    /// Returns our part in the pool, until we have joined others; `None` if we are not in it.
+    /// Creates the WAN state with this server as the only member. Returns `None` if this agent does not take part in
+    /// the WAN pool.
     ///
     /// # Panics
-    /// If others could not take us in, which [`Config::check`] tells beforehand.
+    /// Panics if the server's identity is invalid, which [`Config::check`] detects beforehand.
     pub(super) fn new(config: &Config, seed: u64, now: Instant) -> Option<Self> {
         let options = config.wan.as_ref()?.options.clone();
         let mut rng = Rng::seeded(seed);
@@ -104,11 +107,11 @@ impl Wan {
             is_changed: true,
             leaving_members: LeavingMembers::default(),
             has_left: false,
-            is_outside: false,
+            has_lost_conflict: false,
         })
     }
 
-    /// Restores the state of the previous run.
+    /// Restores the persisted state at startup.
     pub(super) fn restore(&mut self, cx: &mut Context, files: &BTreeMap<FileName, Bytes>, seed: u64) {
         self.keyring.restore(cx, &mut self.gossip, files, seed);
         self.names.restore(cx, files);
@@ -130,12 +133,12 @@ impl Wan {
         Instant::earlier(Instant::earlier(due, self.keyring.poll_timeout()), Some(self.next_check))
     }
 
-    /// Handles a packet, or the failure to deliver one.
+    /// Handles an incoming packet or a delivery failure.
     pub(super) fn handle_received(&mut self, now: Instant, received: &Received) {
         self.gossip.handle_received(now, received);
     }
 
-    /// Runs the timers that are due. `own` is the LAN pool with this datacenter's agreed ID.
+    /// Runs the timers that are due. `own` holds the LAN pool and this datacenter's agreed ID.
     pub(super) fn handle_timeout(&mut self, cx: &mut Context, own: (&Gossip, Option<Uuid>), is_leaving: bool) {
         if self.gossip.poll_timeout().is_some_and(|due| due <= cx.now) {
             self.gossip.handle_timeout(cx.now);
@@ -147,34 +150,36 @@ impl Wan {
             if !is_leaving {
                 self.join_neighbours(cx, own.0);
                 self.rejoin(cx);
-                // Bindings depend on time and on the LAN pool, too.
+                // The bindings also depend on time and on the LAN pool, so update them periodically.
                 self.is_changed |= self.update_names(cx, own);
                 self.persist(cx, false);
             }
         }
     }
 
-    /// Schedules a check for missing servers, as the LAN pool has changed.
+    /// Schedules a check for missing servers after a change in the LAN pool.
     pub(super) fn check_soon(&mut self, now: Instant) {
         self.next_check = self.next_check.min(now + CHECK_AFTER);
     }
 
-    /// Joins the servers of our datacenter that are not in the pool, or are there at an address that they have left.
+    /// Joins the other servers of this datacenter over the WAN. A server is joined only if the WAN pool lacks it or
+    /// lists it at an old address.
     fn join_neighbours(&mut self, cx: &Context, lan: &Gossip) {
         let mut missing = Vec::new();
         for member in lan.members().filter(|member| member.status() == Status::Alive && member.name != *lan.name()) {
             let Some(address) = wan_address(member, &cx.config) else { continue };
             let name = cx.config.wan_name(member.name.as_str());
-            let is_there = |known: &Member| known.status().is_live() && known.address == address;
-            if !self.gossip.member(&name).is_some_and(is_there) {
+            let is_listed = |known: &Member| known.status().is_live() && known.address == address;
+            if !self.gossip.member(&name).is_some_and(is_listed) {
                 missing.push(address);
             }
         }
         self.gossip.join(cx.now, missing);
     }
 
-    /// Returns the servers that should be in the pool, and that we have not met there since we started: those of our
-    /// datacenter, and those of others that the previous run knew, whose names it has not written down.
+    /// Returns the servers that are expected to be in the pool. The list contains the other servers of this datacenter.
+    /// It also contains the remote servers that were known before the restart but have not been seen since. For those
+    /// remote servers, the address stands in for the name, because names are not persisted.
     pub(super) fn unmet(&self, config: &Config, lan: &Gossip) -> Vec<(Name, SocketAddr)> {
         let ours = lan.members().filter(|member| member.status() != Status::Left && member.name != *lan.name());
         let ours =
@@ -183,20 +188,20 @@ impl Wan {
         ours.chain(remote).map(|(name, address)| (Name::from(name.as_str()), address)).collect()
     }
 
-    /// Forgets a server of the previous run, as an operator says that it has left.
+    /// Forgets a server that was known before the restart. This is called when an operator forces the server to leave.
     pub(super) fn forget(&mut self, name: &str) {
         self.former.retain(|address| address.to_string() != name);
     }
 
-    /// Joins servers of other datacenters that the previous run knew, until we have met each of those datacenters.
+    /// Joins the previously known remote servers until each of their datacenters has been reached.
     fn rejoin(&mut self, cx: &Context) {
         if !self.routes.is_empty() {
-            // The servers that we have met may have restarted too, and know nothing of a third datacenter yet.
+            // The servers reached so far may also have restarted, and may not know a third datacenter yet.
             let (is_incomplete, gossip) = (self.names.has_unmet(), &self.gossip);
             self.former.retain(|address| is_incomplete && gossip.members().all(|member| member.address != *address));
         }
         let mut chosen = self.former.clone();
-        while chosen.len() > REJOIN_AT_ONCE {
+        while chosen.len() > MAX_CONCURRENT_REJOINS {
             let at = usize::try_from(self.rng.below(chosen.len() as u64)).unwrap_or(0);
             chosen.swap_remove(at);
         }
@@ -205,12 +210,12 @@ impl Wan {
 
     /// Updates the bindings of datacenter names. Returns whether they have changed.
     fn update_names(&mut self, cx: &mut Context, own: (&Gossip, Option<Uuid>)) -> bool {
-        let (us, is_outside) = (self.gossip.name(), self.is_outside);
-        let members = self.gossip.members().filter(|member| !is_outside || member.name == *us);
+        let (us, has_lost_conflict) = (self.gossip.name(), self.has_lost_conflict);
+        let members = self.gossip.members().filter(|member| !has_lost_conflict || member.name == *us);
         self.names.update(cx, members, own)
     }
 
-    /// Writes down where the servers of other datacenters are, if that has changed.
+    /// Persists the addresses of the remote servers if they have changed.
     pub(super) fn persist(&mut self, cx: &mut Context, left: bool) {
         let is_elsewhere = |member: &&Member| {
             member.status() != Status::Left
@@ -256,7 +261,7 @@ impl Wan {
                 GossipEvent::KeysAnswered { id, outcome } => answers.push((id, outcome)),
                 GossipEvent::LeaveDone => self.has_left = true,
                 GossipEvent::NameLost { .. } | GossipEvent::IdLost { .. } => {
-                    (self.is_outside, self.is_changed) = (true, true);
+                    (self.has_lost_conflict, self.is_changed) = (true, true);
                 }
                 _ => {}
             }
@@ -264,13 +269,13 @@ impl Wan {
         answers
     }
 
-    /// Returns the members of the pool: we alone if we were turned out.
+    /// Returns the members of the pool, or only this server if it has lost a name or ID conflict.
     fn pool(&self) -> impl Iterator<Item = &Member> {
         let us = self.gossip.name();
-        self.gossip.members().filter(move |member| !self.is_outside || member.name == *us)
+        self.gossip.members().filter(move |member| !self.has_lost_conflict || member.name == *us)
     }
 
-    /// Draws the routes anew if servers have come, gone or changed. Returns those that are gone; `None` if nothing has
+    /// Recomputes the routes if the members have changed. Returns the servers that were removed, or `None` if nothing
     /// changed.
     pub(super) fn update_routes(&mut self, cx: &mut Context, own: (&Gossip, Option<Uuid>)) -> Option<Vec<PeerId>> {
         if !std::mem::take(&mut self.is_changed) && !self.leaving_members.any_stays(&self.gossip) {
@@ -298,14 +303,14 @@ impl Wan {
                 self.routes.insert(datacenter, router);
             }
         }
-        // A datacenter without members is forgotten.
+        // Drop the routes of datacenters that have no members.
         let known: BTreeSet<String> =
             self.pool().filter_map(|member| self.names.datacenter_of(member)).map(str::to_owned).collect();
         self.routes.retain(|datacenter, _| known.contains(datacenter));
         Some(gone)
     }
 
-    /// Returns the router of another datacenter; `None` if there is no such datacenter.
+    /// Returns the router for a remote datacenter, or `None` if the datacenter is unknown.
     pub(super) fn router(&self, datacenter: &str) -> Option<&ServerRouter> {
         self.routes.get(datacenter)
     }
@@ -318,32 +323,32 @@ impl Wan {
         self.routes.get_mut(datacenter)
     }
 
-    /// Returns the servers of another datacenter that calls from here go to.
+    /// Returns the servers that can receive this server's calls for a remote datacenter.
     pub(super) fn servers_of(&self, datacenter: &str) -> Vec<PeerId> {
         self.routes.get(datacenter).map(ServerRouter::ids).unwrap_or_default()
     }
 
-    /// Returns the datacenter and the address of a server elsewhere.
+    /// Returns the datacenter and address of a remote server.
     pub(super) fn find(&self, id: PeerId) -> Option<(&str, SocketAddr)> {
         self.routes.iter().find_map(|(datacenter, router)| Some((datacenter.as_str(), router.address(id)?)))
     }
 
-    /// Records that a server elsewhere has sent something.
+    /// Records that a message has arrived from a remote server.
     pub(super) fn handle_sign_of_life(&mut self, now: Instant, from: PeerId) {
         for router in self.routes.values_mut() {
             router.handle_sign_of_life(now, from);
         }
     }
 
-    /// Returns the names of all datacenters, ours first and then the nearest: by the median of the distances to their
-    /// servers.
+    /// Returns the names of all datacenters, starting with this one. The others are ordered by the median distance to
+    /// their servers.
     pub(super) fn datacenters(&self, config: &Config) -> Vec<String> {
         let mut distances: BTreeMap<&str, Vec<Duration>> = BTreeMap::new();
         for member in self.pool().filter(|member| member.status() != Status::Left) {
             let Some(datacenter) = self.names.datacenter_of(member) else { continue };
-            let away = self.gossip.coordinate_of(member.name.as_str());
-            let away = away.map_or(Duration::MAX, |place| distance(self.gossip.coordinate(), place));
-            distances.entry(datacenter).or_default().push(away);
+            let round_trip = self.gossip.coordinate_of(member.name.as_str());
+            let round_trip = round_trip.map_or(Duration::MAX, |place| distance(self.gossip.coordinate(), place));
+            distances.entry(datacenter).or_default().push(round_trip);
         }
         let median = |mut all: Vec<Duration>| {
             all.sort_unstable();
@@ -355,14 +360,14 @@ impl Wan {
         sorted.into_iter().map(|(_, _, name)| name.to_owned()).collect()
     }
 
-    /// Returns the coordinates of the live servers, by datacenter.
+    /// Returns the coordinates of the live servers, grouped by datacenter.
     pub(super) fn places(&self) -> Vec<Datacenter> {
         let mut places: BTreeMap<&str, Vec<NodeCoordinate>> = BTreeMap::new();
         for member in self.pool().filter(|member| member.status().is_live()) {
             let Some(datacenter) = self.names.datacenter_of(member) else { continue };
             let known = places.entry(datacenter).or_default();
             let Some(coordinate) = self.gossip.coordinate_of(member.name.as_str()).cloned() else { continue };
-            // The datacenter is named beside the node.
+            // Strip the datacenter suffix, because the datacenter is a separate field.
             let suffix = format!(".{datacenter}");
             let node = member.name.as_str().strip_suffix(&suffix).unwrap_or(member.name.as_str()).to_owned();
             known.push(NodeCoordinate { node, coordinate });
@@ -381,12 +386,12 @@ impl Wan {
         self.pool().map(shown).collect()
     }
 
-    /// Joins servers for a client.
+    /// Starts a WAN join that a client has requested.
     pub(super) fn serve_join(&mut self, cx: &mut Context, ticket: Ticket, addresses: &[String]) -> Served {
         self.joins.serve(&mut JoinContext { cx, gossip: &mut self.gossip }, ticket, addresses)
     }
 
-    /// Handles the addresses of a host, of which there may be none.
+    /// Handles the result of a host name lookup. `addresses` may be empty.
     pub(super) fn handle_resolved(&mut self, cx: &mut Context, name: &str, addresses: &[IpAddr]) {
         self.joins.handle_resolved(&mut JoinContext { cx, gossip: &mut self.gossip }, name, addresses);
     }
@@ -396,7 +401,7 @@ impl Wan {
         self.joins.handle_discovered(&mut JoinContext { cx, gossip: &mut self.gossip }, command, output);
     }
 
-    /// Returns whether the others know that we have left.
+    /// Returns whether this server's leave has been announced to the pool.
     pub(super) const fn has_left(&self) -> bool {
         self.has_left
     }
@@ -409,7 +414,7 @@ impl Wan {
     }
 }
 
-/// Returns where a server of our datacenter is in the WAN pool; `None` if it is not in it.
+/// Returns the WAN address of a server in this datacenter, or `None` if it does not take part in the WAN pool.
 fn wan_address(member: &Member, config: &Config) -> Option<SocketAddr> {
     ServerInfo::of(member, &config.datacenter)?;
     let port = member.tags.get(WAN_PORT_TAG)?.parse().ok()?;
@@ -422,7 +427,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wan_file_is_that_of_version_1() {
+    fn wan_file_format_matches_version_1() {
         state_file::assert_same::<WanFile>(include_str!("../../../samples/state-1/wan.txt"));
     }
 }

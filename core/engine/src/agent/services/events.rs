@@ -1,7 +1,7 @@
-//! User events: fired here, received here, listed here.
+//! Fires, receives and lists user events on this agent.
 //!
-//! Gossip delivers a fired event to every agent, this one included. Each buffers the events that select its node, and
-//! lists them without asking a server.
+//! Gossip delivers a fired event to every agent, including the one that fired it. Each agent buffers the events that
+//! target its node, and lists them without querying a server.
 
 use super::Services;
 use crate::agent::context::Context;
@@ -18,29 +18,31 @@ use crate::services::exec::layout::Announcement;
 /// The ID of the service that every server has.
 const CONSUL: &str = "consul";
 
-/// The name of the event by which the leader announces a restore. It is not listed.
+/// The name of the internal event that the leader fires after a snapshot restore. The event is hidden from event
+/// listings.
 const RESTORED: &str = "_lictor-restored";
 
-/// Has all agents compare their registrations with the catalog, which a restore has replaced.
+/// Fires an event that makes all agents compare their registrations with the restored catalog.
 pub(crate) fn announce_restore(cx: &Context, gossip: &mut Gossip, rng: &mut Rng) {
-    // If this agent is leaving, the periodic comparison corrects the catalog.
+    // Ignore errors. Firing fails if this agent is leaving, and the periodic anti-entropy comparison then corrects the
+    // catalog instead.
     let _ = fire(cx, gossip, rng, Event { name: RESTORED.to_owned(), ..Event::default() });
 }
 
 /// Validates an event.
 ///
 /// # Errors
-/// If it is too large, or one of its filters is none.
+/// Fails if the event's filters are too large or invalid.
 pub(crate) fn check(cx: &Context, event: &Event) -> Result<(), Error> {
     let limit = cx.config.gossip.options.user_event_bytes;
     if event.node_filter.len() + event.service_filter.len() + event.tag_filter.len() > limit {
-        // Oversized filters are not compiled.
+        // Check the size first, so that oversized filters are never compiled.
         return Err(Error::EventTooLarge { limit });
     }
     Audience::of(event).map(drop)
 }
 
-/// Gives an event its ID, and hands it to gossip.
+/// Assigns the event an ID and broadcasts it through gossip.
 pub(crate) fn fire(cx: &Context, gossip: &mut Gossip, rng: &mut Rng, event: Event) -> Result<Event, Error> {
     let event = Event { id: rng.uuid(), time: LamportTime::default(), ..event };
     let fired = gossip.fire(cx.now, event::encode(&event));
@@ -56,13 +58,14 @@ pub(crate) struct Delivery {
     pub(crate) event: Event,
     /// Whether the event was added to the buffer.
     is_listed: bool,
-    /// The event that made room for it.
+    /// The event that was evicted from the buffer to make space for this one.
     evicted: Option<Event>,
 }
 
 impl Services {
-    /// Handles an event, which arrives once only. If its filters select this node, buffers it or runs its command.
-    /// Returns `None` if it cannot be decoded.
+    /// Handles a user event. Gossip delivers each event only once. The event takes effect only if its filters match
+    /// this node. If the event announces a remote execution job, the job is started. Any other event is buffered.
+    /// Returns `None` if the event cannot be decoded.
     pub(crate) fn handle_event(&mut self, cx: &mut Context, timed: TimedEvent) -> Option<Delivery> {
         let event = event::decode(timed)?;
         if event.name == RESTORED {
@@ -83,12 +86,12 @@ impl Services {
         Some(Delivery { event, is_listed, evicted })
     }
 
-    /// Returns the buffered events that a listing selects.
+    /// Returns the buffered events that match a list request.
     pub(crate) fn list_events(&self, listing: Listing<'_>) -> Response {
         Response::Events(self.events.list(listing.selection))
     }
 
-    /// Returns the services of this agent, each with its ID and tags.
+    /// Returns the ID and tags of each of this agent's services.
     fn own_services(&self, cx: &Context) -> Vec<(&str, &[String])> {
         let consul = cx.config.server.then_some((CONSUL, &[] as &[String]));
         let registered = self
@@ -99,16 +102,16 @@ impl Services {
     }
 }
 
-/// A request for buffered events.
+/// A request to list buffered events.
 #[derive(Clone, Copy)]
 pub(crate) struct Listing<'a> {
     selection: Selection<'a>,
-    /// The index of the result that the caller knows; 0 for none.
+    /// The index of the result that the caller already has, or 0 for none.
     index: u64,
 }
 
 impl<'a> Listing<'a> {
-    /// Returns the listing that a request asks for, if any.
+    /// Returns the listing for a request, or `None` if the request does not list events.
     pub(crate) fn of(request: &'a Request) -> Option<Self> {
         let Request::Event(api::Request::List { name, node_filter, service_filter, tag_filter, index, .. }) = request
         else {
@@ -122,7 +125,7 @@ impl<'a> Listing<'a> {
         matches!(response, Response::Events(list) if list.index == self.index)
     }
 
-    /// Returns whether a delivery may have changed the result.
+    /// Returns whether a delivered event may have changed the listing's result.
     pub(crate) fn is_affected_by(self, delivery: &Delivery) -> bool {
         delivery.is_listed && delivery.evicted.iter().chain([&delivery.event]).any(|event| self.selection.has(event))
     }

@@ -1,4 +1,4 @@
-//! One agent, alone with its events.
+//! Tests of user events on a single agent.
 
 use bytes::Bytes;
 use uuid::Uuid;
@@ -20,7 +20,7 @@ struct Lone {
     now: Instant,
     calls: u64,
     replies: Vec<(CallId, Reply)>,
-    /// What the disk is to do, if it takes its time.
+    /// If `Some`, file tasks are queued here instead of completing immediately.
     jobs: Option<Vec<JobId>>,
 }
 
@@ -125,7 +125,7 @@ fn fired_event_is_delivered_and_listed() {
     assert_eq!(lone.list("nosuch"), EventList { index: 1, events: Vec::new() });
 }
 
-/// It is listed once no restart can make it unheard.
+/// An event is listed only once its Lamport time is durable, so that a restart cannot deliver it again.
 #[test]
 fn firing_is_answered_once_the_event_is_listed() {
     let mut lone = Lone::new(9);
@@ -161,7 +161,7 @@ fn events_for_other_nodes_and_exec_events_are_not_listed() {
 }
 
 #[test]
-fn invalid_event_is_refused_and_not_delivered() {
+fn invalid_event_is_rejected_and_not_delivered() {
     let mut lone = Lone::new(9);
     let limit = 512;
     for (event, expected) in [
@@ -194,25 +194,25 @@ fn invalid_events_of_other_agents_are_ignored() {
 }
 
 #[test]
-fn a_listing_blocks_until_there_is_a_newer_event_of_its_own() {
+fn listing_blocks_until_a_newer_matching_event_arrives() {
     let mut lone = Lone::new(9);
     let first = index_of(lone.fire_named("a"));
-    let (waiting, unborn) = (lone.ask("a", first, None), lone.ask("none", 1, None));
+    let (waiting, no_events_yet) = (lone.ask("a", first, None), lone.ask("none", 1, None));
     assert_eq!(lone.agent.open_calls(), (2, 0));
     lone.fire_named("b");
-    assert_eq!((lone.listed(waiting), lone.listed(unborn)), (None, None), "another's event wakes nobody");
+    assert_eq!((lone.listed(waiting), lone.listed(no_events_yet)), (None, None), "another's event wakes nobody");
     let second = index_of(lone.fire_named("a"));
     let listed = lone.listed(waiting).expect("its own event wakes it");
     assert_eq!((listed.index, listed.events.len()), (second, 2));
     let stale = lone.ask("a", first, None);
     assert!(lone.listed(stale).is_some(), "an older index does not block");
     lone.fire_named("none");
-    assert_eq!(lone.listed(unborn).expect("the first of its name").events.len(), 1);
+    assert_eq!(lone.listed(no_events_yet).expect("the first of its name").events.len(), 1);
     assert_eq!(lone.agent.open_calls(), (0, 0));
 }
 
 #[test]
-fn a_listing_wakes_when_its_newest_event_is_forgotten() {
+fn listing_wakes_when_its_newest_event_is_evicted() {
     let mut lone = Lone::new(9);
     let index = index_of(lone.fire_named("a"));
     let waiting = lone.ask("a", index, None);
@@ -225,7 +225,7 @@ fn a_listing_wakes_when_its_newest_event_is_forgotten() {
 }
 
 #[test]
-fn a_listing_ends_with_its_wait_and_a_sixteenth() {
+fn listing_times_out_after_its_wait_plus_jitter() {
     let mut lone = Lone::new(9);
     let waiting = lone.ask("a", 1, Some(Duration::from_secs(16)));
     let longest = lone.ask("a", 1, Some(Duration::from_secs(3600)));
@@ -240,7 +240,7 @@ fn a_listing_ends_with_its_wait_and_a_sixteenth() {
 }
 
 #[test]
-fn blocked_listings_count_and_hang_ups_are_forgotten() {
+fn blocked_listings_are_limited_and_freed_on_hangup() {
     let mut lone = Lone::new(2);
     let (first, second) = (lone.ask("a", 1, None), lone.ask("a", 1, None));
     let refused = lone.ask("a", 1, None);

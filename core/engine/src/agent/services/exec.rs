@@ -1,4 +1,4 @@
-//! Remote execution: connects the runner of commands and the collector of their output to the agent.
+//! Connects the two state machines of remote execution, the job runner and the output collector, to the agent.
 
 use std::net::SocketAddr;
 
@@ -25,7 +25,7 @@ impl Services {
         loop {
             if let Some(output) = self.runner.poll_output() {
                 match output {
-                    // With the agent's own token, as in Consul: whoever may write the job may have it run.
+                    // Use the agent's own token, as Consul does. Permission to write a job is enough to have it run.
                     RunnerOutput::Request { id, request } => {
                         cx.act(Action::Call(InternalCall::Exec(id), Call::new(request)));
                     }
@@ -52,7 +52,7 @@ impl Services {
         }
     }
 
-    /// Sends something to the agent at the other end of a command's output, which may be this one.
+    /// Sends a message on a direct output stream. The agent at the other end of the stream may be this same agent.
     fn send_exec(&mut self, cx: &mut Context, peer: PeerId, address: SocketAddr, message: ExecMessage) {
         if peer == cx.config.id {
             self.handle_exec(cx, peer, address, message);
@@ -61,7 +61,7 @@ impl Services {
         }
     }
 
-    /// Handles a message about a command's output from its other end.
+    /// Handles a message that has arrived on a direct output stream.
     pub(crate) fn handle_exec(&mut self, cx: &Context, from: PeerId, address: SocketAddr, message: ExecMessage) {
         match message {
             ExecMessage::Piece { source, number, bytes } => {
@@ -72,7 +72,7 @@ impl Services {
         }
     }
 
-    /// Opens, reads or closes the collected output of a job. `owner` is the caller's token.
+    /// Opens, reads or closes the inbox for a job's output. `owner` is the caller's token.
     pub(crate) fn serve_collecting(
         &mut self,
         cx: &Context,
@@ -101,7 +101,7 @@ impl Services {
         Served::Now(reply)
     }
 
-    /// Ends the wait of a request for which no output has arrived in time, and returns its response.
+    /// Ends a collect request that has timed out without output, and returns its empty response.
     pub(crate) fn end_collecting(&mut self, ticket: Ticket, request: &Collecting) -> Response {
         self.collector.give_up(&JobPath::new(request.prefix(), request.session()), ticket);
         Response::Collected(Vec::new())
@@ -110,7 +110,7 @@ impl Services {
 
 /// Returns the health of all local instances of a service. Only check results that were observed after `since` count.
 fn health_of(registrations: &Registrations, name: &str, since: Instant) -> ServiceHealth {
-    // The catalog, which selected this node, ignores the case of service names.
+    // Compare case-insensitively, as the catalog did when it selected this node.
     let folded = name.to_lowercase();
     let instances = || registrations.services().filter(|service| service.name.to_lowercase() == folded);
     if instances().next().is_none() {

@@ -1,4 +1,4 @@
-//! One agent whose disk takes its time.
+//! Tests of remote execution on a single agent whose file tasks complete late.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ fn agent(files: &BTreeMap<String, Bytes>) -> Agent {
     Agent::new(config, 7, Recovered { files: files.clone(), ..Recovered::default() }, Instant::ZERO)
 }
 
-/// Feeds it something; gives what it wants done to its small files.
+/// Feeds an input to the agent and returns the file tasks that it requests.
 fn feed(agent: &mut Agent, input: Input) -> Vec<Job> {
     agent.handle_input(Instant::ZERO, input);
     std::iter::from_fn(|| agent.poll_output())
@@ -33,8 +33,8 @@ fn feed(agent: &mut Agent, input: Input) -> Vec<Job> {
         .collect()
 }
 
-/// An agent that crashes before the disk has the event's time may hear of it again: so it must not have done anything
-/// yet.
+/// The agent must not start the job before the event's Lamport time is durable. If the agent crashed before that point,
+/// it could receive the event again.
 #[test]
 fn job_begins_only_once_its_event_is_durable() {
     let mut files = BTreeMap::new();
@@ -59,7 +59,7 @@ fn job_begins_only_once_its_event_is_durable() {
         feed(&mut before, Input::JobDone { id: job.id, outcome: JobOutcome::Done });
     }
     assert_eq!(before.exec().len(), 1);
-    // Its next life has the clock, by which gossip drops what comes again.
+    // After a restart, the agent restores the event clock, which gossip uses to drop duplicates of the event.
     let after = agent(&files);
     assert_eq!(after.gossip().event_clock(), before.gossip().event_clock());
     assert!(after.exec().is_empty());

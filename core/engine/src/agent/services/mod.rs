@@ -1,12 +1,11 @@
-//! What the agent does for the node that it runs on: services and checks, user events, commands that others have it
-//! run.
+//! The work that the agent does for its own node: services and checks, user events, and remote execution.
 //!
 //! | file | subject |
 //! |---|---|
-//! | `registrations.rs` | services and checks: see [`crate::registrations`] |
-//! | `permissions.rs` | who may read and change them |
-//! | `events.rs` | user events: fired, received, listed |
-//! | `exec.rs` | remote execution: see [`crate::exec`] |
+//! | `registrations.rs` | services and checks (see [`crate::registrations`]) |
+//! | `permissions.rs` | authorization of requests about services and checks |
+//! | `events.rs` | firing, receiving and listing user events |
+//! | `exec.rs` | remote execution (see [`crate::exec`]) |
 
 pub(super) mod events;
 mod exec;
@@ -26,15 +25,15 @@ use crate::services::exec::collector::Collector;
 use crate::services::registrations::Registrations;
 use crate::time::Instant;
 
-/// Everything that concerns the agent's own node.
+/// The state machines that serve the agent's own node.
 #[derive(Debug)]
 pub(super) struct Services {
     pub(super) registrations: Registrations,
-    /// The user events that were meant for this node.
+    /// The recent user events that targeted this node.
     events: event::Buffer,
-    /// The runner of remote commands.
+    /// The runner of remote execution jobs.
     pub(super) runner: Runner,
-    /// The collector of the output of commands on other nodes.
+    /// The collector of command output from other nodes.
     pub(super) collector: Collector,
 }
 

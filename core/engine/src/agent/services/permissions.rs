@@ -1,11 +1,12 @@
 //! Authorization of requests about the agent's own services and checks.
 //!
-//! The permission follows from the stored objects that a request would read, create, replace or delete, after its defaults are filled
-//! in. IDs are compared as the catalog compares them, without regard to case.
+//! A request needs permission for each stored object that it would read, create, replace or delete. These objects are
+//! determined after the request's defaults are filled in. IDs are compared case-insensitively, as in the catalog.
 //!
-//! A request that names an object by its ID gets the same answer whether the object is absent or unreadable. That answer depends only
-//! on the ID and the token: "not found" if the ID looks like one that the token could read, and a refusal otherwise. A registration
-//! is the exception, as it cannot succeed with an ID that is taken.
+//! If a request names an object by ID, the answer does not reveal whether the object is absent or merely unreadable. In
+//! both cases, the answer depends only on the ID and the token. The answer is "not found" if the token may read a
+//! service that the ID is named after, such as the service `web` for the ID `web-1`. Otherwise the answer is a
+//! permission denial. Registrations are the exception, because they cannot succeed if the ID is taken.
 
 use super::Services;
 use crate::api::agent::{self, CheckDefinition, LaterKinds, ServiceDefinition};
@@ -18,22 +19,23 @@ use crate::services::registrations::{
 };
 use crate::state::authorize::{lacks, rule};
 
-/// The prefix of the IDs that are generated for the checks of a service.
+/// The prefix of the generated IDs of service checks.
 const SERVICE_CHECK: &str = "service:";
 
-/// The number of characters at the start of an ID in which the name of a service is looked for.
+/// The number of leading characters of an ID that are searched for a service name.
 const NAME_CHARS: usize = 256;
 
-/// The result of looking up an object by its ID for an authorized caller.
+/// The result of an authorized lookup of an object by its ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Target {
-    /// The request goes ahead.
+    /// The request may proceed.
     Accessible,
     /// The object is absent or unreadable. The request reports it as absent and has no effect.
     Unknown,
 }
 
-/// A caller's permissions, applied to the registrations of this agent. An *owner* is the name of a service, or empty for the node.
+/// A caller's permissions on the services and checks of this agent. In these methods, the *owner* of an object is the
+/// name of its service, or an empty string if the object belongs to the node.
 pub(super) struct Permissions<'a> {
     config: &'a Config,
     registrations: &'a Registrations,
@@ -41,10 +43,10 @@ pub(super) struct Permissions<'a> {
 }
 
 impl Services {
-    /// Checks that a caller may make a request about the services and checks of this agent.
+    /// Checks that a caller may make a request about this agent's services and checks.
     ///
     /// # Errors
-    /// Fails with the missing rule.
+    /// Fails with an error that names the missing rule.
     pub(crate) fn check_access(&self, config: &Config, request: &Request, authority: &Authority) -> Result<(), Error> {
         let Request::Agent(request) = request else { return Ok(()) };
         self.permissions(config, authority).check(request).map(drop)
@@ -56,10 +58,10 @@ impl Services {
 }
 
 impl Permissions<'_> {
-    /// Authorizes a request, and returns whether the caller may know of the object that it names.
+    /// Authorizes a request. Returns whether the caller can see the object that the request names.
     ///
     /// # Errors
-    /// Fails with the missing rule.
+    /// Fails with an error that names the missing rule.
     pub(super) fn check(&self, request: &agent::Request) -> Result<Target, Error> {
         match request {
             _ if !self.authority.has_version_8() => {}
@@ -80,7 +82,8 @@ impl Permissions<'_> {
                 self.replace_checks(NODE_MAINTENANCE)?;
             }
             agent::Request::ServicesNamed(name) => self.require_named(name, Access::Read)?,
-            // The checks that `ReplaceService` deletes belong to the service that it replaces.
+            // The checks that `ReplaceService` deletes belong to the replaced service, so they need no separate
+            // permission.
             agent::Request::RegisterService(definition) | agent::Request::ReplaceService(definition) => {
                 self.register_service(definition)?;
             }
@@ -106,12 +109,12 @@ impl Permissions<'_> {
         Ok(Target::Accessible)
     }
 
-    /// Checks what the registration of a check needs besides write access to its new owner.
+    /// Checks that the caller may register a check. Write access to the check's new owner is not checked here.
     fn put_check(&self, id: &str, check: &CheckDefinition) -> Result<(), Error> {
         self.replace_checks(id)?;
         let maintained = strip_prefix(id, SERVICE_MAINTENANCE);
         match maintained.filter(|service| !is_same_id(service, &check.service_id)) {
-            // The check would occupy the ID that maintenance mode of another service needs.
+            // The check would take the ID that another service needs for maintenance mode.
             Some(service) => self.replace_services(service).and_then(|()| self.require("", Access::Write))?,
             None if is_same_id(id, SERF_CHECK_ID) || is_same_id(id, NODE_MAINTENANCE) => {
                 self.require("", Access::Write)?;
@@ -127,7 +130,8 @@ impl Permissions<'_> {
         self.read_aliased(check)
     }
 
-    /// Checks that the caller may read what an alias check stands for on this node. The servers guard other nodes.
+    /// Checks that the caller may read the target of an alias check, if the target is on this node. For targets on
+    /// other nodes, the servers enforce access.
     fn read_aliased(&self, check: &CheckDefinition) -> Result<(), Error> {
         let LaterKinds { alias_service: id, alias_node: node, .. } = &check.later;
         if !check.ttl.is_zero() || !node.is_empty() && !is_same_id(node, &self.config.name) {
@@ -143,14 +147,14 @@ impl Permissions<'_> {
         if is_readable { Ok(()) } else { Err(self.lacks_for("the aliased service", Access::Read)) }
     }
 
-    /// Checks that the caller may write every service that the catalog stores under this ID.
+    /// Checks that the caller may write every service that has this ID. IDs are compared as in the catalog.
     fn replace_services(&self, id: &str) -> Result<(), Error> {
         let of_server = is_same_id(id, SERVER_SERVICE).then_some(SERVER_SERVICE);
         let mut names = self.registrations.services_like(id).map(|service| service.name.as_str()).chain(of_server);
         names.try_for_each(|name| self.require(name, Access::Write))
     }
 
-    /// Checks that the caller may write every check that the catalog stores under this ID.
+    /// Checks that the caller may write every check that has this ID. IDs are compared as in the catalog.
     fn replace_checks(&self, id: &str) -> Result<(), Error> {
         self.registrations.checks_like(id).try_for_each(|check| self.require(&check.service_name, Access::Write))
     }
@@ -164,7 +168,7 @@ impl Permissions<'_> {
         }
     }
 
-    /// Authorizes a change of the check with this ID.
+    /// Authorizes a change to the check with this ID.
     fn stored_check(&self, id: &str) -> Result<Target, Error> {
         let owner = self.registrations.check(id).map(|check| &check.service_name);
         if let Some(owner) = owner.filter(|owner| self.allows(owner, Access::Read)) {
@@ -185,8 +189,9 @@ impl Permissions<'_> {
         self.registrations.service(id).map(|service| service.name.as_str()).or(of_server)
     }
 
-    /// Returns whether an ID is the name of a readable service, or begins with one and a separator, as `web-1` does. The answer
-    /// does not depend on what is registered.
+    /// Returns whether an ID is named after a service that the caller may read. The ID must equal the service's name,
+    /// or start with the name and a separator, as in `web-1`. The result does not depend on which services are
+    /// registered.
     fn suggests_readable_service(&self, id: &str) -> bool {
         let separators = id.char_indices().take(NAME_CHARS).filter(|(at, letter)| *at > 0 && !letter.is_alphanumeric());
         separators.map(|(at, _)| &id[..at]).chain([id]).any(|name| self.authority.may_read_service(name))
@@ -201,7 +206,8 @@ impl Permissions<'_> {
         }
     }
 
-    /// Requires access to the owner of a stored object. The error names the owner only if the caller may read it.
+    /// Requires `access` to the owner of a stored object. The error names the owner only if the caller may read that
+    /// owner.
     fn require(&self, owner: &str, access: Access) -> Result<(), Error> {
         match owner {
             _ if self.allows(owner, access) => Ok(()),
@@ -211,7 +217,7 @@ impl Permissions<'_> {
         }
     }
 
-    /// Requires access to a service whose name the caller knows.
+    /// Requires access to a service that the caller named explicitly.
     fn require_named(&self, name: &str, access: Access) -> Result<(), Error> {
         let is_allowed = match access {
             Access::Write => self.authority.may_write_service(name),
@@ -224,7 +230,8 @@ impl Permissions<'_> {
         lacks(self.authority, format!("the service:{} permission for {service}", word(access)))
     }
 
-    /// Returns a rule for this node or its agent, with the node's name only if the caller may read that.
+    /// Describes an ACL rule for this node or its agent. The description includes the node's name only if the caller
+    /// may read the node.
     fn rule_here(&self, kind: &str, access: Access) -> String {
         let node = &self.config.name;
         if self.authority.may_read_node(node) || self.authority.agent_access(node) >= Access::Read {
@@ -239,7 +246,7 @@ fn word(access: Access) -> &'static str {
     if access == Access::Write { "write" } else { "read" }
 }
 
-/// Returns the rest of an ID that begins with `prefix` in any case.
+/// Strips `prefix` from an ID, ignoring case.
 fn strip_prefix<'a>(id: &'a str, prefix: &str) -> Option<&'a str> {
     id.split_at_checked(prefix.len()).filter(|(start, _)| is_same_id(start, prefix)).map(|(_, rest)| rest)
 }

@@ -1,4 +1,5 @@
-//! Services and checks that are registered with this agent.
+//! Serves requests about the services and checks registered with this agent, and connects their state machine to the
+//! agent.
 
 use super::Services;
 use super::permissions::Target;
@@ -17,7 +18,7 @@ use crate::services::registrations::{
 use crate::time::Instant;
 
 impl Services {
-    /// Carries out a request about this agent's services and checks. A change is answered once it is durable.
+    /// Serves a request about this agent's services and checks. A change is answered once it is durable.
     pub(crate) fn serve_registrations(
         &mut self,
         cx: &mut Context,
@@ -69,13 +70,14 @@ impl Services {
         Served::Now(reply)
     }
 
-    /// Returns how many services and checks there are, with the service of servers if this is one.
+    /// Returns the numbers of services and checks, including the built-in `consul` service on a server.
     pub(crate) fn counts(&self, cx: &Context) -> Counts {
         let counts = self.registrations.counts();
         Counts { services: counts.services + usize::from(self.has_server_service(cx)), ..counts }
     }
 
-    /// Returns whether this is a server, and its service is not registered by a client.
+    /// Returns whether this agent has the built-in `consul` service. A server has that service unless a registered
+    /// service uses the same ID.
     fn has_server_service(&self, cx: &Context) -> bool {
         cx.config.server && self.registrations.services().all(|service| service.id != SERVER_SERVICE)
     }
@@ -84,7 +86,8 @@ impl Services {
         self.has_server_service(cx).then(|| catalog::Service::of_server(&cx.config.name, cx.config.address.port()))
     }
 
-    /// Returns some services by ID. That of servers counts if this is one.
+    /// Returns the services for which `is_wanted` is true, sorted by ID. On a server, this includes the built-in
+    /// `consul` service.
     fn local_services(&self, cx: &Context, is_wanted: impl Fn(&catalog::Service) -> bool) -> Vec<catalog::Service> {
         let own = self.server_service(cx);
         let mut services: Vec<_> =
@@ -97,7 +100,7 @@ impl Services {
         self.registrations.service(id).cloned().or_else(|| self.server_service(cx).filter(|own| own.id == id))
     }
 
-    /// Returns whether a service exists that the caller may read, and has this hash of its content.
+    /// Returns whether the service with this ID exists, is readable by the caller, and has this content hash.
     pub(crate) fn has_hash(&self, cx: &Context, authority: &Authority, id: &str, hash: &str) -> bool {
         let is_visible =
             |service: &catalog::Service| !authority.has_version_8() || authority.may_read_service(&service.name);
@@ -105,17 +108,17 @@ impl Services {
             && self.local_service(cx, id).filter(is_visible).is_some_and(|service| service.content_hash() == hash)
     }
 
-    /// Returns some checks, each with the tags of its service.
+    /// Returns the checks for which `is_wanted` is true, each with the tags of its service.
     fn local_checks(&self, is_wanted: impl Fn(&catalog::Check) -> bool) -> Vec<catalog::Check> {
         let tags = |id| self.registrations.service(id).and_then(|service| service.tags.clone()).unwrap_or_default();
         let wanted = self.registrations.checks().filter(|check| is_wanted(check));
         wanted.map(|check| catalog::Check { service_tags: tags(&check.service_id), ..check.clone() }).collect()
     }
 
-    /// Returns the services that were `found` by a name or ID, each with its checks and those of the node.
+    /// Returns each service in `found` with its own checks and the node's checks.
     ///
-    /// The node's checks count for the health of a service even if the caller may not read them. Then only the status of a failing
-    /// one is left, in a check without an ID.
+    /// The node's checks affect a service's health even if the caller may not read those checks. In that case, the
+    /// result omits the passing node checks. For each failing node check, it shows the status but not the ID.
     fn health(
         &self,
         authority: &Authority,
@@ -141,24 +144,24 @@ impl Services {
         if found.is_empty() { Err(Error::ServiceNotRegistered(asked)) } else { Ok(Response::LocalHealth(found)) }
     }
 
-    /// Changes the registrations. Returns the changes of their state files.
+    /// Applies a request that changes the registrations. Returns the resulting changes to the state files.
     fn change(&mut self, now: Instant, request: agent::Request, token: &str) -> Result<Vec<StateFileChange>, Error> {
-        let or_callers = |own: &mut String| {
+        let default_to_caller_token = |own: &mut String| {
             if own.is_empty() {
                 token.clone_into(own);
             }
         };
         match request {
             agent::Request::RegisterService(mut definition) => {
-                or_callers(&mut definition.token);
+                default_to_caller_token(&mut definition.token);
                 self.registrations.register_service(now, &definition)
             }
             agent::Request::ReplaceService(mut definition) => {
-                or_callers(&mut definition.token);
+                default_to_caller_token(&mut definition.token);
                 self.registrations.replace_service(now, &definition)
             }
             agent::Request::RegisterCheck(mut definition) => {
-                or_callers(&mut definition.token);
+                default_to_caller_token(&mut definition.token);
                 self.registrations.register_check(now, &definition)
             }
             agent::Request::DeregisterService { id } => self.registrations.deregister_service(&id),
@@ -198,7 +201,7 @@ impl Services {
     }
 }
 
-/// Returns the reply to a request for a service or check that is absent, or that the caller may not know of.
+/// Returns the reply for a service or check that is absent or hidden from the caller.
 fn unknown(config: &Config, request: agent::Request) -> Reply {
     Err(match request {
         agent::Request::DeregisterService { id } if id.is_empty() && !config.acl.refuses_openly => {
@@ -224,7 +227,7 @@ fn unknown(config: &Config, request: agent::Request) -> Reply {
     })
 }
 
-/// Marks the script checks of a registration whose caller has no `agent` write.
+/// Marks the script checks in a registration as unprivileged. The mark records that the caller lacks `agent:write`.
 fn mark_scripts(config: &Config, request: &mut agent::Request) {
     let checks = match request {
         agent::Request::RegisterService(service) | agent::Request::ReplaceService(service) => &mut service.checks[..],

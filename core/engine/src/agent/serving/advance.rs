@@ -1,11 +1,12 @@
-//! The one way forward for a call. `next_step` decides and changes nothing; `advance` carries the step out.
+//! The single path through which every call advances. `next_step` decides what to do and has no side effects, and
+//! `advance` carries out the step.
 
 use super::local_tokens::Elsewhere;
 use super::resolution::{Relay, is_about_one_token};
 use crate::agent::Agent;
 use crate::agent::calls::activity::Activity;
 use crate::agent::calls::target::Target;
-use crate::agent::calls::{Caller, OpenCall, Stage, limits};
+use crate::agent::calls::{Caller, OpenCall, Stage};
 use crate::api::refined::Refinement;
 use crate::api::{Call, Consistency, Error, Kind, Reply, Request, Source};
 use crate::error::Busy;
@@ -17,52 +18,54 @@ use crate::time::{Duration, Instant};
 
 /// The next step of a call.
 enum Step {
-    /// Goes to the leader of this term, or without a term to a server that need not lead.
+    /// Forward the call to the leader of this term, or to any server if there is no term.
     Forward(PeerId, Option<Term>),
-    /// Goes to a server that passes it on to a leader which this client agent cannot reach.
+    /// Forward the call to a server, which relays it to the leader. This client agent cannot reach the leader directly.
     Relay(PeerId),
-    /// Goes back to the agent that forwarded it, which looks for the leader itself.
+    /// Return the call to the agent that forwarded it. That agent then looks for the leader itself.
     Refuse,
-    /// Waits until this client agent knows a server to ask.
+    /// Wait until this client agent knows a server to forward to.
     AwaitServer,
-    /// Waits until the leader has confirmed its term to this client agent.
+    /// Wait until the leader has confirmed its term to this client agent.
     AwaitConfirmation,
-    /// Waits for a leader that serves, and is retried after this pause at the latest.
+    /// Wait for a leader that is ready to serve. Retry after this delay even if no leader has appeared.
     AwaitLeader(Duration),
-    /// Waits until a quorum has confirmed that this server leads.
+    /// Wait until a quorum has confirmed that this server is the leader.
     AwaitQuorum,
-    /// Waits until the store has applied this index, or fails at the deadline.
+    /// Wait until the store has applied this index, or fail at the deadline.
     AwaitApplied(Index, Option<Instant>),
-    /// Waits until a server has resolved its token.
+    /// Wait until a server has resolved the call's token.
     AwaitToken,
-    /// Is a request about a token that this server handles in place of the primary datacenter.
+    /// Handle a request about a token on behalf of the primary datacenter.
     Token(Relay),
-    /// Is a request about a token that this secondary datacenter does not store.
+    /// Redirect the call to the primary datacenter. The call refers to a token that this secondary datacenter does not
+    /// store.
     ToPrimary,
-    /// Is answered with an error.
+    /// Answer the call with this error.
     Fail(Error),
-    /// Runs on this agent's machines.
+    /// Serve the call with this agent's state machines.
     Local(Authority),
-    /// Is looked up in the cache, with these permissions or this refusal of its token.
+    /// Look the call up in the cache. The field holds the result of resolving the call's token.
     Cached(Result<Authority, Error>),
-    /// Is answered without the log, or blocks.
+    /// Answer the read without writing to the log, or block it.
     Read(Authority),
-    /// Is proposed, or carried out by the leader.
+    /// Propose the write, or perform the operation on the leader.
     Write(Authority),
 }
 
 impl Step {
-    /// Returns the step that follows from an authorization, which is `None` if the token is not resolved yet.
+    /// Returns the step for an authorization result. `authorization` is `None` if the token has not been resolved yet.
     fn if_allowed(authorization: Option<Result<Authority, Error>>, step: fn(Authority) -> Self) -> Self {
         authorization.map_or(Self::AwaitToken, |result| result.map_or_else(Self::Fail, step))
     }
 }
 
 impl Agent {
-    /// Opens a call and advances it. `asked_in` is the term whose leader a forwarded call is meant for.
+    /// Opens a call and advances it. A forwarded call is addressed to the leader of a specific term, and `asked_in`
+    /// holds that term.
     pub(in crate::agent) fn admit(&mut self, caller: Caller, mut call: Call, asked_in: Option<Term>) {
         if let Some(datacenter) = &mut call.datacenter {
-            // Names of datacenters are lower case in every configuration.
+            // Datacenter names are always lowercase in the configuration.
             datacenter.make_ascii_lowercase();
         }
         let refinement = Refinement::take(&mut call, &self.cx.config.datacenter);
@@ -75,7 +78,7 @@ impl Agent {
         }
         self.locate_token(caller, &mut call);
         self.reveal_lag(&mut call);
-        if let Some(reply) = self.answer_at_once(caller, &call) {
+        if let Some(reply) = self.answer_immediately(caller, &call) {
             return self.calls.reply_to(caller, reply);
         }
         let limit = self.cx.config.limits.open_calls;
@@ -93,7 +96,7 @@ impl Agent {
         self.advance(ticket);
     }
 
-    /// Takes a call as far as it gets: when it is admitted, and after every wake-up, whatever the cause.
+    /// Advances a call as far as possible. This runs when the call is admitted and every time it is woken.
     pub(super) fn advance(&mut self, ticket: Ticket) {
         self.calls.unblock(ticket);
         let Some(open) = self.calls.get(ticket) else { return };
@@ -108,7 +111,7 @@ impl Agent {
         match step {
             Step::Forward(to, term) => self.forward(ticket, to, term),
             Step::Relay(to) => {
-                // The leader may be within reach again.
+                // Query the leader again, in case it has become reachable.
                 self.ask_for_leader();
                 self.forward(ticket, to, None);
             }
@@ -137,11 +140,11 @@ impl Agent {
         }
     }
 
-    /// Returns the next step of a call. A call passes the same gates in the same order, however often it has waited.
+    /// Returns the next step of a call. A call goes through the same checks in the same order every time it resumes.
     fn next_step(&self, open: &OpenCall) -> Step {
         let (config, call) = (&self.cx.config, &open.call);
 
-        // 1. Does it run here?
+        // 1. Does the call run on this agent?
         let remote = self.remote_datacenter(call);
         let target = if remote.is_some() { Target::AnyServer } else { Target::of(config, &call.request) };
         if let Request::Cached(_) = call.request {
@@ -157,7 +160,7 @@ impl Agent {
             return self.relay_token_request(open).map_or_else(|| self.route_to_datacenter(datacenter), Step::Token);
         }
 
-        // 2. Does this server certainly lead, as far as the call needs that?
+        // 2. Is this server as certain of its leadership as the call requires?
         if target == Target::Leader && !self.is_certain(open) {
             return self.route_to_leader(open);
         }
@@ -166,9 +169,10 @@ impl Agent {
         let kind = call.request.kind();
         let is_write = matches!(kind, Kind::Write | Kind::Operate);
         let (needed, deadline) = match kind {
-            // Until the first entry of its term is applied, a leader may not know that a token was destroyed.
+            // Until the first entry of its term is applied, a leader may not know that a token was deleted.
             _ if is_write && config.acl.is_on() => (self.raft.term_start_index(), Some(open.leader_deadline)),
-            // Raft forgets the members as of the applied index once more is committed. The wait ends in this batch.
+            // Catch up first. Once later entries are committed, raft no longer has the configuration that belongs to
+            // the applied index. The wait ends within this batch.
             Kind::Read(Source::Cluster, _) => (Some(self.raft.log().commit()), None),
             _ => (None, None),
         };
@@ -176,25 +180,26 @@ impl Agent {
             return Step::AwaitApplied(index, deadline);
         }
 
-        // 4. Does this datacenter store the token that the call is about?
+        // 4. Does this datacenter store the token that the call refers to?
         match self.served_elsewhere(call) {
             Some(Elsewhere::Primary) => return Step::ToPrimary,
             Some(Elsewhere::Nowhere(error)) => return Step::Fail(error),
             None => {}
         }
 
-        // 5. Is it allowed? Then it is answered, blocked or proposed.
+        // 5. Is the call allowed? If so, it is answered, blocked or proposed.
         Step::if_allowed(self.authorize(call), if is_write { Step::Write } else { Step::Read })
     }
 
-    /// Returns the step of a call on a client agent.
+    /// Returns the next step of a call on a client agent.
     fn route_to_server(&self, open: &OpenCall, target: Target) -> Step {
         let router = &self.membership.router;
-        // A leader that steps down refuses calls for two heartbeat intervals before it exits.
+        // A confirmation is valid for one heartbeat interval, because a leader that steps down rejects calls for two
+        // intervals before it exits.
         let needs_confirmation = !open.call.request.is_idempotent()
             && !router.is_leader_confirmed(self.cx.now, self.cx.config.raft.heartbeat_interval);
         match (target, router.leader()) {
-            // A client agent passes nothing on for other agents.
+            // A client agent never forwards calls on behalf of other agents.
             _ if open.caller.is_agent() => Step::Refuse,
             (Target::Leader, Some(_)) if needs_confirmation => Step::AwaitConfirmation,
             (Target::Leader, Some(leader)) => Step::Forward(leader.id, Some(leader.term)),
@@ -203,7 +208,7 @@ impl Agent {
         }
     }
 
-    /// Returns the step of a call for another datacenter, on a server.
+    /// Returns the next step of a call that this server has received for a remote datacenter.
     fn route_to_datacenter(&self, datacenter: &str) -> Step {
         let Some(router) = self.membership.remote_router(datacenter) else {
             return Step::Fail(Error::NoPathToDatacenter);
@@ -214,7 +219,8 @@ impl Agent {
         }
     }
 
-    /// Returns the step of a call for the leader, on a server that is not certain to lead.
+    /// Returns the next step of a call that needs the leader. This method applies when this server is not certain that
+    /// it is the leader.
     fn route_to_leader(&self, open: &OpenCall) -> Step {
         let options = &self.cx.config.raft;
         match self.raft.leader_address() {
@@ -222,24 +228,27 @@ impl Agent {
             // The built-in tokens or the leader's own node are not in the store yet.
             _ if self.raft.is_leader() => Step::AwaitLeader(options.heartbeat_interval),
             _ if open.caller.is_neighbour() && open.asked_in.is_some() => Step::Refuse,
-            // A restarted leader cannot tell whether its previous run has carried out a write for that run's term.
+            // Wait instead of forwarding, because the leader may have restarted. A restarted leader cannot tell whether
+            // it executed a write for its old term before the restart.
             Some(_) if !open.call.request.is_idempotent() && self.may_have_lost_leader() => {
                 Step::AwaitLeader(options.heartbeat_interval / 2)
             }
             Some((leader, _)) => Step::Forward(leader, Some(self.raft.status().term)),
-            // A leader may be lost and found in one batch, which no event reports.
+            // Retry on a timer, because a leader can be lost and found again within one batch without any event.
             None => Step::AwaitLeader(options.election_timeout),
         }
     }
 
-    /// Returns whether this follower's leader has missed two heartbeats, or has sent none since its connection ended.
+    /// Returns whether this follower may have lost its leader. This is the case if two heartbeats are overdue, or if no
+    /// heartbeat has arrived since the connection to the leader was closed.
     fn may_have_lost_leader(&self) -> bool {
         self.raft.contact_age(self.cx.now) > self.cx.config.raft.heartbeat_interval * 2
             || self.leader_disconnected.is_some_and(|at| at >= self.raft.last_contact())
     }
 
-    /// Returns whether leadership is as certain as a call needs. A deposed leader that does not know it can commit
-    /// nothing, but would serve stale reads, and deny what newer tokens allow.
+    /// Returns whether this server is certain enough of its leadership to serve the call. A leader may have been
+    /// deposed without noticing. Such a leader cannot commit anything, but it would serve stale reads and deny requests
+    /// that newer tokens allow.
     fn is_certain(&self, open: &OpenCall) -> bool {
         let request = &open.call.request;
         let has_passed = match open.stage {
@@ -249,19 +258,20 @@ impl Agent {
         };
         let consistency = match request.kind() {
             Kind::Read(_, read) => read.consistency,
-            // Without tokens a write needs no certainty: the log decides whether it takes place.
+            // Without access control, a write does not need confirmed leadership, because the log decides whether the
+            // write takes effect.
             Kind::Write | Kind::Operate if !self.cx.config.acl.is_on() => Consistency::Stale,
-            // A renewal writes nothing, but a server that does not lead any more must not promise anything.
+            // A session renewal writes nothing, but a server that is no longer the leader must not confirm it.
             _ => Consistency::Default,
         };
         has_passed || self.serves_as_leader() && view::is_certain(consistency, self.cx.now, self.raft.lease_until())
     }
 
-    /// Requests a read-index round, for which the call waits.
+    /// Requests a read-index round and makes the call wait for it.
     fn confirm_leadership(&mut self, ticket: Ticket) {
         let deadline = self.leader_deadline();
         match self.raft.request_read_index() {
-            // The deadline is for a quorum that answers heartbeats and commits nothing.
+            // The deadline is needed in case a quorum answers heartbeats but commits nothing.
             Some(round) => self.calls.enter(ticket, Stage::Confirming(round), Some(deadline)),
             None => self.hold(ticket),
         }
@@ -272,26 +282,28 @@ impl Agent {
         let deadline = self.leader_deadline();
         if let Some(open) = self.calls.get_mut(ticket) {
             open.leader_deadline = deadline;
-            // The gates that it had passed count no more.
+            // Reset the stage, so that the call must pass all checks again.
             self.calls.enter(ticket, Stage::Held, None);
         }
         self.advance(ticket);
     }
 
-    /// Advances the calls that wait for a leader, or for any server.
+    /// Advances the calls that are waiting for a leader or for any server.
     pub(in crate::agent) fn advance_held(&mut self) {
         for ticket in self.calls.in_stage(|open| open.stage == Stage::Held) {
             self.advance(ticket);
         }
     }
 
-    /// Returns the reply to a call that need not be opened: the view answers it, or it is invalid wherever it runs.
-    fn answer_at_once(&self, caller: Caller, call: &Call) -> Option<Reply> {
+    /// Returns an immediate reply if the agent can answer without opening the call. This is the case if the view can
+    /// answer the call, or if the call would be invalid on any agent.
+    fn answer_immediately(&self, caller: Caller, call: &Call) -> Option<Reply> {
         let config = &self.cx.config;
         if let Some(datacenter) = self.remote_datacenter(call) {
-            // A call crosses at most one border between datacenters, and a request about an agent crosses none.
+            // A call is forwarded between datacenters at most once. A request about an agent is never forwarded.
             let stays = caller.is_remote() || !call.request.may_be_forwarded();
-            // A restarted server that has not found the primary datacenter again may answer from its replica.
+            // A restarted server may not have a route to the primary datacenter yet. It can still answer a request
+            // about a single token from its replica.
             let is_lost = stays
                 || config.server && self.membership.remote_router(datacenter).is_none() && !is_about_one_token(call);
             return is_lost.then_some(Err(Error::NoPathToDatacenter));
@@ -306,10 +318,10 @@ impl Agent {
         if is_known_here || Target::of(&self.cx.config, &call.request) == Target::Here {
             return self.view.answer(self.cx.now, call);
         }
-        limits::check(&config.limits, &call.request).err().map(Err)
+        config.limits.check_request(&call.request).err().map(Err)
     }
 
-    /// Returns until when a call waits for a leader.
+    /// Returns the deadline for a call that starts waiting for a leader now.
     pub(super) fn leader_deadline(&self) -> Instant {
         self.cx.now + self.cx.config.limits.leader_wait
     }

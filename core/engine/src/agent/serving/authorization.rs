@@ -1,4 +1,5 @@
-//! The permissions of a caller, from the store or from a server that has the tokens. [`crate::state::authorize`] has the rules.
+//! Determines a caller's permissions, either from the local store or by querying a server that stores the tokens. The
+//! rules are in [`crate::state::authorize`].
 
 use crate::agent::Agent;
 use crate::agent::calls::{Caller, Stage, tokens};
@@ -10,10 +11,13 @@ use crate::rules::acl::Authority;
 use crate::state::authorize;
 
 impl Agent {
-    /// Gives a call without a token the default one, or the agent's own if it is internal. Only the first agent does that.
+    /// Adds a token to a call that has none. An internal call gets the agent's own token, and any other call gets the
+    /// default token. Only the agent that first receives the call adds a token.
     pub(super) fn add_token(&self, caller: Caller, call: &mut Call) {
         if let Request::Agent(_) = call.request {
-            // It stays here, and what it registers without a token is told to the catalog with whatever token we have then.
+            // Add no token to a request about this agent, because it is not forwarded. If the request registers
+            // something without a token, the agent later syncs it to the catalog with whichever token is configured at
+            // that time.
             return;
         }
         if call.token.as_ref().is_none_or(String::is_empty) {
@@ -26,8 +30,8 @@ impl Agent {
         }
     }
 
-    /// Returns what a call may do and see, by our store as it is now; `None` if a server that keeps tokens must be
-    /// asked first.
+    /// Authorizes a call against the current store, and returns the caller's permissions. Returns `None` if the agent
+    /// must first query a server that stores the tokens.
     pub(super) fn authorize(&self, call: &Call) -> Option<Result<Authority, Error>> {
         let config = &self.cx.config;
         if authorize::keeps_tokens(config) || !authorize::needs_token(config, &call.request) || self.has_own_token(call)
@@ -47,7 +51,7 @@ impl Agent {
         secret.is_some_and(|secret| self.store.is_stored_locally(secret))
     }
 
-    /// Authorizes a request about this agent; `None` if a server must resolve the token first.
+    /// Authorizes a request about this agent. Returns `None` if a server must resolve the token first.
     pub(super) fn authorize_local(&self, call: &Call) -> Option<Result<Authority, Error>> {
         if let Request::Event(event::Request::Fire(event)) = &call.request {
             // An invalid event is reported before a missing permission.
@@ -63,7 +67,7 @@ impl Agent {
         }))
     }
 
-    /// Returns what a caller may do on this agent; `None` if a server must be asked first.
+    /// Returns a caller's permissions on this agent, or `None` if a server must be queried first.
     fn authority_here(&self, call: &Call) -> Option<Result<Authority, Error>> {
         let config = &self.cx.config;
         let is_owner = call.token.is_none() && matches!(call.request, Request::Agent(_));
@@ -74,7 +78,7 @@ impl Agent {
         authorize::agent_master(config, token).map(Ok).or_else(|| self.authority_of(token))
     }
 
-    /// Returns what a token allows; `None` if a server that keeps tokens must be asked first.
+    /// Returns a token's permissions. Returns `None` if the agent must first query a server that stores the tokens.
     pub(super) fn authority_of(&self, token: &str) -> Option<Result<Authority, Error>> {
         let config = &self.cx.config;
         if !config.acl.is_on()
@@ -91,14 +95,14 @@ impl Agent {
         )
     }
 
-    /// Asks a server what the token of a call allows.
+    /// Asks a server to resolve a call's token.
     pub(super) fn ask_for_caller(&mut self, ticket: Ticket) {
         let Some(open) = self.calls.get(ticket) else { return };
         let id = caller_token(&self.cx.config, &open.call).to_owned();
         self.ask_for_token(ticket, id);
     }
 
-    /// Asks a server what a token allows, so that a call can go on. All calls with one token share a question.
+    /// Makes a call wait while a server resolves a token. All calls with the same token share one request.
     pub(super) fn ask_for_token(&mut self, ticket: Ticket, id: String) {
         let stage = Stage::Authorizing(id.clone());
         let is_asked = !self.calls.in_stage(|open| open.stage == stage).is_empty();
@@ -108,8 +112,8 @@ impl Agent {
         }
     }
 
-    /// Returns the result of a write, without what its caller may not see: in a transaction, reads may stand beside
-    /// writes.
+    /// Filters a write's reply, removing the results that the caller may not see. This is needed because a transaction
+    /// can contain reads as well as writes.
     pub(in crate::agent) fn redact(&self, ticket: Ticket, mut reply: Reply) -> Reply {
         if self.cx.config.acl.is_on()
             && let Ok(Response::Txn(outcome)) = &mut reply
@@ -118,7 +122,7 @@ impl Agent {
             let token = caller_token(&self.cx.config, &open.call);
             match self.authority_of(token).or_else(|| self.calls.tokens.latest(token)) {
                 Some(Ok(authority)) => authorize::redact_outcome(&authority, outcome),
-                // It was destroyed while the write was on its way.
+                // The token was deleted while the write was in flight.
                 Some(Err(_)) | None => outcome.results.clear(),
             }
         }
@@ -126,8 +130,9 @@ impl Agent {
     }
 }
 
-/// Returns the ID of the token with which a call comes. The agent that took it in has added its own where that
-/// counts, but for requests to the agent itself: whoever a call is forwarded to adds nothing.
+/// Returns the secret of a call's token. Normally, the agent that first received the call has already added its default
+/// token. That does not happen for requests about the agent itself, so this function applies the default token to them.
+/// An agent never adds its own token to a forwarded call.
 pub(super) fn caller_token<'a>(config: &'a Config, call: &'a Call) -> &'a str {
     let own = call.token.as_deref().filter(|token| !token.is_empty());
     let default = config.acl.token.as_deref().filter(|_| matches!(call.request, Request::Agent(_)));

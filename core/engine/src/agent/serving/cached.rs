@@ -1,4 +1,4 @@
-//! Cached reads: connects the open calls to the cache in `agent/cache.rs`.
+//! Serves `?cached` reads by connecting the open calls to the cache in `agent/cache.rs`.
 
 use super::authorization::caller_token;
 use crate::agent::Agent;
@@ -12,10 +12,11 @@ use crate::state::authorize;
 use crate::state::view::queries;
 
 impl Agent {
-    /// Returns the permissions with which a cached read is answered; `None` if a server must resolve the token first.
+    /// Returns the permissions for a cached read, or `None` if a server must resolve the token first.
     pub(super) fn authorize_cached(&self, call: &Call) -> Option<Result<Authority, Error>> {
         let config = &self.cx.config;
-        // Only a server that stores both the query and the tokens knows at once when the query's own token changes.
+        // A prepared query can contain its own token. A server learns of changes to that token immediately only if it
+        // stores both the query and the tokens.
         let stored = match &call.request {
             Request::Cached(cached)
                 if cached.datacenter.is_none() && config.server && authorize::keeps_tokens(config) =>
@@ -27,7 +28,8 @@ impl Agent {
         self.authority_of(stored.as_deref().unwrap_or_else(|| caller_token(config, call)))
     }
 
-    /// Serves a cached read. Returns true if the call has become its inner request, and must be advanced again.
+    /// Serves a cached read. Returns `true` if the call bypasses the cache. In that case, advance the call again as an
+    /// uncached request.
     pub(super) fn serve_cached(&mut self, ticket: Ticket, authority: Result<Authority, Error>) -> bool {
         let Some(open) = self.calls.get(ticket) else { return false };
         let Request::Cached(request) = &open.call.request else { return false };
@@ -47,7 +49,7 @@ impl Agent {
         }
     }
 
-    /// Carries out the cache's decision about a call, and returns as [`serve_cached`](Self::serve_cached) does.
+    /// Applies the cache's outcome to a call. Returns `true` if the call bypasses the cache and must be advanced again.
     pub(super) fn settle_cached(&mut self, ticket: Ticket, outcome: Outcome) -> bool {
         match outcome {
             Outcome::Reply(reply) => self.calls.reply(ticket, reply),

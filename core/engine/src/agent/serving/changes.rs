@@ -1,4 +1,5 @@
-//! The reads of change streams: answer, queue or block. [`crate::state::changes`] computes the events.
+//! Serves reads of change streams by answering, queueing or blocking them. [`crate::state::changes`] computes the
+//! events.
 
 use std::sync::Arc;
 
@@ -11,16 +12,17 @@ use crate::id::{Index, Ticket};
 use crate::protocol::Protocol;
 use crate::rules::acl::Authority;
 use crate::state::authorize;
+use crate::state::background::BackgroundTask;
 use crate::state::changes::{BATCH_BYTES, Journal, Source, read, scope};
 use crate::state::store::StoreChange;
 use crate::state::watch::StreamWatch;
 use crate::time::Instant;
 
-/// The size of a batch of three keys, with which simulations split even a small state into parts.
+/// A batch size that fits about three keys. Simulations use it to split even a small state into several batches.
 const SMALL_BATCH_BYTES: usize = 700;
 
 impl Agent {
-    /// Answers an authorized read of a change stream, blocks it, or queues it if it must search the store.
+    /// Answers or blocks an authorized read of a change stream. A read that must scan the store is queued.
     pub(super) fn serve_changes(&mut self, ticket: Ticket, authority: &Authority, meta: ReadMeta) {
         let (now, index) = (self.cx.now, self.store.visible_index());
         let until = self.block_until(ticket).unwrap_or(now);
@@ -29,8 +31,8 @@ impl Agent {
         if request.read.consistency == Consistency::Stale
             && request.position.as_ref().is_some_and(|at| at.index > index)
         {
-            // The client has seen more than this server. Only the leader knows whether the position exists at all.
-            // The call is routed again when its hold ends, which is immediately.
+            // The client is ahead of this server, and only the leader knows whether the client's position exists. Hold
+            // the call with a deadline of now, so that it is routed again immediately.
             request.read.consistency = Consistency::Default;
             return self.calls.hold(ticket, now);
         }
@@ -39,9 +41,31 @@ impl Agent {
             return self.calls.reply(ticket, Err(error));
         }
 
-        // A queued read is counted already.
+        let batch = self.read_changes(ticket, authority, (until, meta), has_turn);
+        if !self.calls.is_offloaded(ticket) {
+            self.settle_changes(ticket, batch, meta, Some(authority));
+        }
+    }
+
+    /// Answers, blocks or queues a stream read after its evaluation. The read never blocks if its batch comes from an
+    /// earlier state of the store, because blocking could miss a change. `authority` is `None` if the caller's
+    /// permissions are already being watched.
+    pub(super) fn settle_changes(
+        &mut self,
+        ticket: Ticket,
+        batch: Option<Batch>,
+        meta: ReadMeta,
+        authority: Option<&Authority>,
+    ) {
+        let (now, index) = (self.cx.now, self.store.visible_index());
+        let until = self.block_until(ticket).unwrap_or(now);
+        let has_turn = self.calls.get(ticket).is_some_and(|open| matches!(open.stage, Stage::Queued(_)));
+        let Some(selection) = self.changes_request(ticket).map(|request| Arc::clone(&request.selection)) else {
+            return;
+        };
+        // A queued read already counts towards the limit on blocked queries.
         let room = if has_turn { Ok(()) } else { self.calls.check_blocked(self.cx.config.limits.blocked_queries) };
-        match (self.read_changes(ticket, authority, until, has_turn), room) {
+        match (batch, room) {
             (Some(batch), _) if !batch.events.is_empty() || until <= now && batch.position.index == index => {
                 let meta = ReadMeta { index: batch.position.index, ..meta };
                 self.calls.reply(ticket, Ok(Response::Changes(Read { meta, value: Box::new(batch) })));
@@ -53,12 +77,14 @@ impl Agent {
                     request.position = Some(batch.position);
                 }
                 if is_behind {
-                    // The batch filled up with changes that the stream does not show.
+                    // The batch filled up with changes that the stream filters out, so queue the read to continue.
                     return self.calls.queue(ticket);
                 }
                 self.calls.block(ticket, None, until, None);
                 self.calls.watch_stream(ticket, StreamWatch::of(&selection));
-                self.watch_permissions(ticket, authority);
+                if let Some(authority) = authority {
+                    self.watch_permissions(ticket, authority);
+                }
             }
             (None, Ok(())) => self.calls.queue(ticket),
         }
@@ -71,7 +97,7 @@ impl Agent {
         }
     }
 
-    /// Fails if not all servers support streams yet, or if the caller may not list one of the prefixes.
+    /// Fails if some servers do not support streams yet, or if the caller may not list one of the prefixes.
     fn check_stream(&self, selection: &Selection, authority: &Authority) -> Result<(), Error> {
         if self.store.protocol() < Protocol::V10 {
             return Err(self.not_yet(Protocol::V10));
@@ -83,8 +109,15 @@ impl Agent {
         })
     }
 
-    /// Evaluates a read that ends at `until` at the latest. Returns `None` if the read must wait for its turn.
-    fn read_changes(&mut self, ticket: Ticket, authority: &Authority, until: Instant, has_turn: bool) -> Option<Batch> {
+    /// Evaluates a read of a change stream. `until` is the read's deadline. Returns `None` if the read must be queued,
+    /// or if it was handed to a background task.
+    fn read_changes(
+        &mut self,
+        ticket: Ticket,
+        authority: &Authority,
+        (until, meta): (Instant, ReadMeta),
+        has_turn: bool,
+    ) -> Option<Batch> {
         let batch_bytes = if self.cx.chooses_rarely(&mut self.rng, 2) { SMALL_BATCH_BYTES } else { BATCH_BYTES };
         let (config, store, call) = (&self.cx.config, &self.store, &self.calls.get(ticket)?.call);
         let Request::Changes(request) = &call.request else { return None };
@@ -98,15 +131,25 @@ impl Agent {
         } else if authorize::keeps_tokens(config) {
             store.rules_changed(secret)
         } else {
-            // The indexes of another datacenter's rules cannot be compared with a position in this one.
+            // ACL rules from another datacenter have indexes from a different log, which cannot be compared with a
+            // position in this datacenter.
             Index(u64::MAX)
         };
         let scope = scope(&config.datacenter, self.membership.agreed_datacenter_id(), request, authority);
         let source = Source { store, journal, selection, authority, scope, rules_changed, batch_bytes };
-        read(&source, request.position.as_ref(), has_turn)
+        // A batch is small, but a search may skip any number of unreadable or unchanged keys.
+        let prefixes = selection.ranges.iter().filter(|range| range.is_prefix).map(|range| &range.start[..]);
+        let is_large =
+            has_turn && config.limits.offload_rows.is_some_and(|rows| store.has_rows_under_any(prefixes, rows));
+        let batch = read(&source, request.position.as_ref(), has_turn && !is_large);
+        if batch.is_none() && is_large {
+            let task = BackgroundTask::changes(&source, request, meta);
+            self.offload(ticket, authority, task);
+        }
+        batch
     }
 
-    /// Adds a change to the journal, or drops the journal if no stream has used it for a while.
+    /// Adds a change to the journal. If no stream has used the journal for a while, drops the journal instead.
     pub(super) fn record_change(&mut self, change: &StoreChange) {
         let now = self.cx.now;
         self.change_journal.take_if(|journal| journal.has_expired(now));

@@ -1,4 +1,4 @@
-//! Sending a call to another agent, and taking it back. `retry.rs` handles the outcome.
+//! Forwards calls to other agents and cancels forwarded calls. `retry.rs` handles their outcomes.
 
 use crate::agent::Agent;
 use crate::agent::action::InternalCall;
@@ -13,26 +13,28 @@ use crate::protocol::Protocol;
 use crate::time::{Duration, Instant};
 
 impl Agent {
-    /// Forwards a call to the leader of a term, or without a term to a server that need not lead.
+    /// Forwards a call to the leader of `term`, or to an arbitrary server if `term` is `None`.
     pub(super) fn forward(&mut self, ticket: Ticket, to: PeerId, term: Option<Term>) {
         let blocks_until = self.block_until(ticket).unwrap_or(self.cx.now);
         let Some(OpenCall { call, .. }) = self.calls.get(ticket) else { return };
         let config = &self.cx.config;
         let wait = match (call.request.changes_keyring(), config.server) {
             (false, _) => config.limits.forward_wait,
-            // This leaves time to roll back what another datacenter has not confirmed.
+            // A server uses a shorter wait, which leaves time to roll back the change if another datacenter does not
+            // confirm it.
             (true, true) => key_operations::LONGEST / 3,
             (true, false) => key_operations::LONGEST,
         };
-        // A client agent outwaits its server, which can tell what is wrong with the other datacenter.
+        // A client agent waits longer than its server, because the server can return a more precise error about the
+        // remote datacenter.
         let is_relayed = !config.server && self.remote_datacenter(call).is_some();
         self.forward_until(ticket, to, term, blocks_until + if is_relayed { wait * 5 / 4 } else { wait });
     }
 
-    /// Begins an attempt that fails at `give_up`.
+    /// Starts an attempt to forward a call. The attempt times out at `give_up`.
     pub(super) fn forward_until(&mut self, ticket: Ticket, to: PeerId, term: Option<Term>, give_up: Instant) {
         let Some(OpenCall { call, .. }) = self.calls.get(ticket) else { return };
-        // A write is never resent, but a client agent has no other way to notice that the leader is gone.
+        // A write is never resent, but a client agent still needs the timeout to detect that the leader is gone.
         let has_timeout = call.request.is_idempotent() || call.request.changes_keyring() || !self.cx.config.server;
         let resend = self.first_resend(call);
         let due = if has_timeout { give_up.min(self.cx.now + resend) } else { give_up };
@@ -44,7 +46,7 @@ impl Agent {
         self.send_forward(ticket);
     }
 
-    /// Sends a forwarded call to the server of its attempt.
+    /// Sends a forwarded call to the server chosen for its current attempt.
     pub(super) fn send_forward(&mut self, ticket: Ticket) {
         let Some(open) = self.calls.get_mut(ticket) else { return };
         let Stage::Forwarded(attempt) = &mut open.stage else { return };
@@ -53,7 +55,8 @@ impl Agent {
             read.wait = Some(until.since(self.cx.now));
         }
         call.request.fit(self.cx.reads(attempt.to));
-        // An older server returns every record and wakes for each change. This agent filters the reply in any case.
+        // An older server returns every record and wakes on every change. That is still correct, because this agent
+        // filters the reply in any case.
         if let Some(refinement) = open.refinement.as_ref().filter(|_| self.cx.reads(attempt.to) >= Protocol::V10) {
             refinement.add_filter_to(&mut call.request);
         }
@@ -61,10 +64,12 @@ impl Agent {
         if needed > self.cx.reads(to) {
             return self.calls.reply(ticket, Err(self.not_yet(needed)));
         }
-        // Without a term, only the server's run keeps a late copy from taking effect again after a restart.
+        // If a call carries no term, it needs the server's run ID. Otherwise a delayed duplicate could take effect
+        // again after the server has restarted.
         let needs_run = attempt.term.is_none() && !call.request.is_idempotent();
         let router = self.membership.router_for(&self.cx.config, call.datacenter.as_deref());
-        // A resend names the same run as the first copy, because only that run can recognize it.
+        // A resend carries the same run ID as the original message. Only that run of the server can recognize the
+        // resend as a duplicate.
         let is_resend = attempt.run != 0;
         if !is_resend {
             attempt.run = router.filter(|_| needs_run).map_or(0, |router| router.run(self.cx.now, to));
@@ -72,35 +77,38 @@ impl Agent {
         let run = attempt.run;
         attempt.is_inquiry = needs_run && run == 0;
         if attempt.is_inquiry && call.request.changes_keyring() {
-            // A server starts a keyring change that names no run, as older agents expect. Servers of every release
-            // answer this request with their run instead.
+            // A keyring change cannot be used to ask for the run ID. For compatibility with older agents, servers
+            // execute keyring changes even without a run ID. Send a placeholder request instead. Servers of every
+            // release answer it with their run ID.
             call.request = operator::Request::AutopilotHealth.into();
         }
         let term = attempt.term.unwrap_or(ANY_SERVER);
         let forward = Forward { id: CallId(ticket.0), origin: self.calls.run_id, term, run, call };
         let address = self.send(to, Body::Forward(forward));
         if let Some(OpenCall { stage: Stage::Forwarded(attempt), .. }) = self.calls.get_mut(ticket) {
-            // If a resend stays unsent, the first copy may still have arrived: see `handle_disconnected`.
+            // Record no address for a resend. Even if the resend is never sent, the original may have arrived (see
+            // `handle_disconnected`).
             attempt.address = address.filter(|_| !is_resend);
         }
     }
 
-    /// Returns the datacenter that a call is for, unless it is this one.
+    /// Returns the datacenter that a call is for, or `None` if the call is for this datacenter.
     pub(super) fn remote_datacenter<'a>(&self, call: &'a Call) -> Option<&'a str> {
         call.datacenter.as_deref().filter(|datacenter| *datacenter != self.cx.config.datacenter)
     }
 
-    /// Returns the first timeout of an attempt.
+    /// Returns the initial timeout of an attempt to forward the call.
     pub(super) fn first_resend(&self, call: &Call) -> Duration {
         if self.cx.config.server && self.remote_datacenter(call).is_some() { RESEND_REMOTE_AFTER } else { RESEND_AFTER }
     }
 
-    /// Returns until when a query blocks, here or on another agent; `None` if it is no blocking query.
+    /// Returns the deadline of a blocking query, or `None` if the call is not a blocking query. The deadline is chosen
+    /// the first time that it is needed.
     pub(super) fn block_until(&mut self, ticket: Ticket) -> Option<Instant> {
         let open = self.calls.get_mut(ticket).filter(|open| open.call.request.is_blocking())?;
         let wait = open.call.request.read_options()?.wait;
         Some(*open.block_until.get_or_insert_with(|| match wait {
-            // The first agent has added the jitter, and gives up soon after this time.
+            // The forwarding agent has already added the jitter, and gives up soon after this time.
             Some(wait) if open.caller.is_agent() => self.cx.now + wait.min(self.cx.longest_block()),
             wait => self.cx.draw_block_deadline(&mut self.rng, wait),
         }))
@@ -111,11 +119,11 @@ impl Agent {
         self.calls.hold(ticket, self.cx.now + self.cx.config.raft.heartbeat_interval);
     }
 
-    /// Holds a call on a client agent until it knows a server to ask.
+    /// Holds a call on a client agent until the agent knows a server to forward it to.
     pub(super) fn await_server(&mut self, ticket: Ticket) {
         self.ask_for_leader();
         if self.membership.router.is_empty() {
-            // Only gossip can change that, and it wakes the call.
+            // No retry timer is needed. Only gossip can discover a server, and the call is woken when that happens.
             self.calls.hold(ticket, Instant::NEVER);
         } else {
             self.hold(ticket);
@@ -131,7 +139,7 @@ impl Agent {
         self.hold(ticket);
     }
 
-    /// Asks the servers who leads, unless they were asked a moment ago.
+    /// Queries the servers for the leader, unless they were queried very recently.
     pub(super) fn ask_for_leader(&mut self) {
         let interval = self.cx.config.raft.heartbeat_interval;
         for id in self.membership.router.poll_leader_query(self.cx.now, interval) {
@@ -139,9 +147,9 @@ impl Agent {
         }
     }
 
-    /// Tells the agent that forwarded a call to look for the leader elsewhere.
+    /// Closes a forwarded call and tells the forwarding agent to look for the leader elsewhere.
     pub(super) fn refuse(&mut self, ticket: Ticket) {
-        if let Some(OpenCall { caller, asked_in, .. }) = self.calls.close(ticket)
+        if let Some(OpenCall { caller, asked_in, .. }) = self.calls.close(ticket).map(|open| *open)
             && let Caller::Peer { peer, address, origin, id, .. } = caller
         {
             let outcome =
@@ -150,38 +158,39 @@ impl Agent {
         }
     }
 
-    /// Closes a call whose caller has gone.
+    /// Closes a call whose caller has disconnected.
     pub(in crate::agent) fn hang_up(&mut self, caller: Caller) {
         let Some(ticket) = self.calls.by_caller(&caller) else { return };
-        if let Some(OpenCall { stage: Stage::Forwarded(attempt), .. }) = self.calls.close(ticket) {
+        if let Some(OpenCall { stage: Stage::Forwarded(attempt), .. }) = self.calls.close(ticket).map(|open| *open) {
             self.abandon(attempt.to, ticket);
         }
     }
 
-    /// Gives up internal calls. What they ask for may still happen.
+    /// Cancels the internal calls for which `unwanted` returns true. The calls may still take effect.
     pub(in crate::agent) fn cancel_internal_calls(&mut self, unwanted: impl Fn(&InternalCall) -> bool) {
         for id in self.calls.internal.give_up(unwanted) {
             self.hang_up(Caller::Internal(id));
         }
     }
 
-    /// Tells a server that nobody waits for its reply any more.
+    /// Notifies a server that its reply to a forwarded call is no longer needed.
     pub(super) fn abandon(&mut self, to: PeerId, ticket: Ticket) {
         self.send(to, Body::CancelForward { id: CallId(ticket.0), origin: self.calls.run_id });
     }
 
-    /// Returns the error of a request that needs a version of the protocol which is not in force yet.
+    /// Returns the error for a request that must wait for a cluster upgrade. The request needs the protocol version
+    /// `needed`, which is not active yet.
     pub(super) fn not_yet(&self, needed: Protocol) -> Error {
         let behind = self.membership.behind(&self.cx.config, needed);
         Error::NotYet { behind }
     }
 
-    /// Returns the error of a call that has certainly reached no server which could carry it out.
+    /// Returns the error for a call that could not be delivered. No server that could execute the call has received it.
     pub(super) fn unreached(&self, call: &Call) -> Error {
         self.remote_datacenter(call).map_or(Error::NoLeader, |name| Error::DatacenterUnreachable(name.to_owned()))
     }
 
-    /// Returns the error of a forwarded call that is not answered.
+    /// Returns the error for a forwarded call that received no answer.
     pub(in crate::agent) fn lost_contact(&self, call: &Call) -> Error {
         match self.remote_datacenter(call).map(str::to_owned) {
             Some(datacenter) if call.request.is_idempotent() => Error::DatacenterUnreachable(datacenter),

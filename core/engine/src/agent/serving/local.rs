@@ -1,4 +1,4 @@
-//! Requests about this agent, which its machines carry out.
+//! Serves requests about this agent by passing them to its state machines.
 
 use std::sync::Arc;
 
@@ -15,18 +15,19 @@ use crate::state::authorize;
 use crate::state::watch::Interest;
 use crate::time::{Duration, Instant};
 
-/// The longest wait for the delivery of a fired event. There is none while the disk has no room for the event clock.
+/// The maximum time to wait for the delivery of a fired event. Delivery stalls while the disk is full, because the
+/// event clock cannot be written.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Agent {
-    /// Carries out an authorized request about this agent.
+    /// Serves an authorized request about this agent.
     pub(super) fn serve_local(&mut self, ticket: Ticket, authority: &Authority) {
         let Some(open) = self.calls.get_mut(ticket) else { return };
         open.authority = Some(authority.clone());
         let may_wait = open.block_until.is_none_or(|until| self.cx.now < until);
         let Call { request, token, .. } = open.call.clone();
         if matches!(request, Request::Agent(agent::Request::Leave)) && !self.membership.is_leaving() {
-            // The leader removes this node from the catalog, and no registration may follow that.
+            // The leader will remove this node from the catalog, and no registration may arrive after that.
             self.cancel_internal_calls(|call| matches!(call, InternalCall::Registrations(_)));
         }
         if let Some(served) = self.membership.serve(&mut self.cx, ticket, &request) {
@@ -55,11 +56,11 @@ impl Agent {
             }
             Request::Agent(agent::Request::SetToken { which, secret }) => {
                 self.services.registrations.handle_new_token(self.cx.now);
-                // A stream may rely on the recovery token.
+                // An open stream may be using the recovery token, which may have changed.
                 self.calls.permissions.recheck_all();
                 let served = self.access.set_token(&mut self.cx, ticket, which, secret);
-                // The tag for remote execution depends on the agent's token.
-                self.membership.show_tags(&self.cx);
+                // The gossip tag for remote execution depends on the agent's token.
+                self.membership.update_tags(&self.cx);
                 served
             }
             Request::Agent(agent::Request::Service { id, known, wait })
@@ -82,7 +83,7 @@ impl Agent {
                 Ok(()) => return self.block_locally_until(ticket, Instant::NEVER),
                 Err(error) => Served::Now(Err(error)),
             },
-            // It asks for the permission that was just checked.
+            // The request only tests a permission, which has just been checked.
             Request::Acl(_) => Served::Now(Ok(Response::Done(true))),
             other => unreachable!("{other:?} is not an agent-local request"),
         };
@@ -98,7 +99,7 @@ impl Agent {
         if self.cx.config.acl != before.acl {
             self.services.registrations.handle_new_token(self.cx.now);
             self.calls.permissions.recheck_all();
-            self.membership.show_tags(&self.cx);
+            self.membership.update_tags(&self.cx);
         }
         self.services.runner.set_commands(exec_commands.clone());
         self.services.registrations.set_node_meta(self.cx.now, &node_meta);
@@ -110,7 +111,8 @@ impl Agent {
         is_complete
     }
 
-    /// Prepares for the agent's end: stops the commands that it runs, and transfers leadership if it has it.
+    /// Prepares the agent for shutdown: stops its remote execution commands, and transfers leadership if it is the
+    /// leader.
     fn step_down(&mut self, ticket: Ticket) {
         self.services.runner.stop(self.cx.now);
         if self.raft.is_leader() && self.raft.members().voters().any(|id| id != self.cx.config.id) {
@@ -120,7 +122,8 @@ impl Agent {
         }
     }
 
-    /// Fires a user event. The call is answered once the event is delivered here, so that its client finds it listed.
+    /// Fires a user event. The call is answered only after the event is delivered to this agent, so that the client can
+    /// list it immediately.
     fn fire_event(&mut self, ticket: Ticket, event: event::Event) {
         match events::fire(&self.cx, &mut self.membership.gossip, &mut self.rng, event) {
             Ok(event) => self.calls.enter(ticket, Stage::Firing(Box::new(event)), Some(self.cx.now + DELIVERY_TIMEOUT)),
@@ -128,7 +131,8 @@ impl Agent {
         }
     }
 
-    /// Answers a listing of events, or blocks it while the caller may see nothing new. `wait` is `None` once its time is up.
+    /// Answers a request to list events. If the caller already has the current result, blocks the request instead.
+    /// `wait` is `None` once the query's deadline has passed.
     fn list_events_or_block(&mut self, ticket: Ticket, authority: &Authority, wait: Option<Option<Duration>>) {
         let Some(listing) = self.calls.get(ticket).and_then(|open| Listing::of(&open.call.request)) else { return };
         let mut response = self.services.list_events(listing);
@@ -139,10 +143,10 @@ impl Agent {
         }
     }
 
-    /// Blocks a call about this agent. Its time is drawn when it first blocks.
+    /// Blocks a call about this agent. The deadline is chosen when the call first blocks.
     pub(super) fn block_locally(&mut self, ticket: Ticket, wait: Option<Duration>) {
-        let drawn = self.calls.get(ticket).and_then(|open| open.block_until);
-        let until = drawn.unwrap_or_else(|| self.cx.draw_block_deadline(&mut self.rng, wait));
+        let chosen_deadline = self.calls.get(ticket).and_then(|open| open.block_until);
+        let until = chosen_deadline.unwrap_or_else(|| self.cx.draw_block_deadline(&mut self.rng, wait));
         self.block_locally_until(ticket, until);
     }
 
@@ -156,7 +160,8 @@ impl Agent {
         }
     }
 
-    /// Delivers a user event to this node. Wakes the listings that it may change, and answers the call that fired it.
+    /// Delivers a user event to this node. Also wakes the blocked event listings that the event may affect, and answers
+    /// the call that fired the event.
     pub(in crate::agent) fn deliver_event(&mut self, event: TimedEvent) {
         let Some(delivery) = self.services.handle_event(&mut self.cx, event) else { return };
         let is_woken =
@@ -172,7 +177,7 @@ impl Agent {
         }
     }
 
-    /// Answers a call with the event that it has fired.
+    /// Answers a call with the event that it fired.
     pub(super) fn answer_firing(&mut self, ticket: Ticket) {
         if let Some(Stage::Firing(event)) = self.calls.get(ticket).map(|open| open.stage.clone()) {
             self.calls.reply(ticket, Ok(Response::Fired(*event)));

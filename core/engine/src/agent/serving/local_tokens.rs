@@ -1,11 +1,12 @@
-//! Routes requests about tokens to the datacenter that stores the token.
+//! Routes each request about a token to the datacenter that stores that token.
 //!
-//! A request names a token without saying where it is stored. It therefore visits a secondary datacenter first, if that
-//! datacenter may store the token, and goes on to the primary datacenter otherwise:
+//! A request names a token without saying where the token is stored. The request therefore goes first to a secondary
+//! datacenter that may store the token. If the token is not there, the request goes on to the primary datacenter:
 //!
-//! - The leader of the caller's own datacenter passes the request on itself.
-//! - A datacenter that the caller named with `?dc=` answers [`Error::NoPathToDatacenter`], as earlier releases do. The
-//!   caller's server then asks the primary datacenter, so no call crosses two borders.
+//! - If the secondary datacenter is the caller's own, its leader forwards the request to the primary datacenter.
+//! - If the caller named the secondary datacenter with `?dc=`, that datacenter answers [`Error::NoPathToDatacenter`],
+//!   as earlier releases do. The caller's server then queries the primary datacenter, so that no call is forwarded
+//!   between datacenters twice.
 
 use std::sync::Arc;
 
@@ -17,11 +18,11 @@ use crate::id::{Index, Ticket};
 use crate::protocol::Protocol;
 use crate::state::authorize;
 
-/// The reason why a server of a secondary datacenter does not serve a request.
+/// The reason why a secondary datacenter's server does not serve a request.
 pub(super) enum Elsewhere {
-    /// The primary datacenter must serve it.
+    /// The primary datacenter must serve the request.
     Primary,
-    /// The request fails.
+    /// The request fails with this error.
     Nowhere(Error),
 }
 
@@ -30,23 +31,24 @@ fn subject_of(call: &Call) -> Option<Subject<'_>> {
 }
 
 impl Agent {
-    /// Returns whether this agent is a server of a secondary datacenter.
+    /// Returns whether this agent is a server in a secondary datacenter.
     fn is_secondary_server(&self) -> bool {
         let config = &self.cx.config;
         config.server && config.acl.is_on() && !authorize::keeps_tokens(config)
     }
 
-    /// Returns whether this secondary datacenter stores records of its own, or could do so.
+    /// Returns whether this secondary datacenter stores local ACL records, or could store them.
     fn may_store_tokens(&self) -> bool {
         self.store.has_own_acl_records() || self.store.has_replicated_policies()
     }
 
-    /// Returns whether this secondary datacenter's leader can create tokens, whose policies it must keep up to date.
+    /// Returns whether this secondary datacenter's leader can create tokens. Creating tokens requires ACL replication,
+    /// which keeps the tokens' policies up to date.
     fn can_issue_tokens(&self) -> bool {
         self.store.has_replicated_policies() && self.cx.config.acl.replication_token.is_some()
     }
 
-    /// Chooses the first datacenter that a request about tokens visits, and fills in what the caller left to its agent.
+    /// Chooses the datacenter that receives a token request first. Also fills in the defaults that the caller omitted.
     pub(super) fn locate_token(&self, caller: Caller, call: &mut Call) {
         let config = &self.cx.config;
         if !matches!(call.request, Request::Acl(_)) || caller.is_remote() {
@@ -61,23 +63,26 @@ impl Agent {
         let is_lost = |name| self.membership.remote_router(name).and_then(|router| router.first()).is_none();
         let is_elsewhere = !is_for_primary && self.remote_datacenter(call).is_some();
         let is_global = |token: &acl::Token| is_elsewhere && !token.is_stored_locally();
-        let visits_own = match subject {
+        let try_local_first = match subject {
             Subject::NewLocal(_) if self.remote_datacenter(call).is_some_and(is_lost) && !is_for_primary => false,
-            // A token of the primary datacenter must stay manageable while the datacenter in `?dc=` is down.
+            // Send a request for a global token to the primary datacenter. The token must stay manageable even while
+            // the datacenter in `?dc=` is down.
             Subject::Secret(secret) if self.store.token(secret).is_some_and(|token| is_global(token)) => false,
             Subject::Accessor(accessor) if self.store.token_by_accessor(accessor).is_some_and(is_global) => false,
             Subject::List if is_local => self.store.has_own_acl_records(),
-            // The server has already searched its own store for the tokens that it resolves.
+            // Internal calls are not redirected, because a server searches its own store before it makes a call to
+            // resolve a token.
             _ if !is_for_primary || !self.is_secondary_server() || matches!(caller, Caller::Internal(_)) => return,
             Subject::NewLocal(token) => token.local_to.as_ref() == Some(&config.datacenter) && self.may_store_tokens(),
             Subject::Secret(secret) => self.may_be_stored_here(call, self.store.token(secret).map(|token| &**token)),
             Subject::Accessor(accessor) => self.may_be_stored_here(call, self.store.token_by_accessor(accessor)),
             _ => return,
         };
-        call.datacenter = config.acl.datacenter.clone().filter(|_| !visits_own);
-        // A client agent caches the answer, so a follower must not deny a token that a login has just created.
+        call.datacenter = config.acl.datacenter.clone().filter(|_| !try_local_first);
+        // Ask the leader. A follower may not know a token that a login has just created, and a client agent would cache
+        // the follower's "not found" answer.
         if let Request::Acl(acl::Request::Resolve { id, read, .. }) = &mut call.request
-            && visits_own
+            && try_local_first
             && read.consistency == Consistency::Stale
             && self.store.token(id).is_none()
         {
@@ -85,17 +90,18 @@ impl Agent {
         }
     }
 
-    /// Returns whether this datacenter may store a token, given what this server's store has. The store may lag.
+    /// Returns whether this datacenter may store a token. `found` is the result of a lookup in this server's store,
+    /// which may be lagging.
     fn may_be_stored_here(&self, call: &Call, found: Option<&acl::Token>) -> bool {
         match found {
             Some(token) => token.is_stored_locally(),
-            // Resolving global tokens must not depend on a local leader.
+            // Resolving a global token must work even if this datacenter has no leader.
             None if call.request.is_idempotent() => self.store.has_own_acl_records() && self.raft.leader().is_some(),
             None => self.may_store_tokens(),
         }
     }
 
-    /// Returns whether this secondary datacenter considers a request, although it is not the primary datacenter.
+    /// Returns whether this secondary datacenter may be able to serve an ACL request itself.
     pub(super) fn considers_locally(&self, request: &acl::Request) -> bool {
         self.cx.config.acl.is_on()
             && match request.subject() {
@@ -105,7 +111,7 @@ impl Agent {
             }
     }
 
-    /// Returns why this server does not serve a call that has reached it, or `None` if it does.
+    /// Returns why this server cannot serve a call that it has received, or `None` if it can.
     pub(super) fn served_elsewhere(&self, call: &Call) -> Option<Elsewhere> {
         let Request::Acl(request) = &call.request else { return None };
         if !self.is_secondary_server() {
@@ -128,7 +134,7 @@ impl Agent {
         match call.datacenter {
             _ if is_here => None,
             None => Some(Elsewhere::Primary),
-            // Only a call from another datacenter still names this one.
+            // Only a call forwarded from another datacenter still names this datacenter explicitly.
             Some(_) => Some(Elsewhere::Nowhere(Error::NoPathToDatacenter)),
         }
     }
@@ -151,7 +157,7 @@ impl Agent {
         }
     }
 
-    /// Returns whether a reply from another secondary datacenter says that it does not store the token.
+    /// Returns whether another secondary datacenter has replied that it does not store the token.
     pub(super) fn is_stored_elsewhere(&self, call: &Call, reply: &Reply) -> bool {
         let config = &self.cx.config;
         matches!(reply, Err(Error::NoPathToDatacenter))
@@ -162,18 +168,20 @@ impl Agent {
             && call.datacenter != config.acl.datacenter
     }
 
-    /// Directs a call to the primary datacenter. The caller must restart it.
+    /// Redirects a call to the primary datacenter. Restart the call afterwards.
     pub(super) fn direct_to_primary(&mut self, ticket: Ticket) {
         let Some(OpenCall { call, stage, .. }) = self.calls.get_mut(ticket) else { return };
         call.datacenter.clone_from(&self.cx.config.acl.datacenter);
-        // The token that the query watched was deleted, and the index means nothing in the primary datacenter.
+        // The query was watching a local token that has been deleted. The query's index is meaningless in the primary
+        // datacenter.
         if let Some(read) = call.request.read_options_mut().filter(|_| *stage == Stage::Blocked) {
             read.index = Index(0);
         }
     }
 
-    /// Names this secondary datacenter in a resolved token from an archive of Consul, which has no datacenter. Other
-    /// agents would take the token for one of the primary datacenter.
+    /// Fills in this secondary datacenter's name in the local tokens of a resolve reply. Some local tokens lack the
+    /// name, such as tokens from a Consul archive. Without the name, other agents would mistake them for tokens of the
+    /// primary datacenter.
     pub(super) fn name_token_datacenter(&self, reply: &mut Reply) {
         let Ok(Response::Tokens(read)) = reply else { return };
         for token in read.value.iter_mut().filter(|token| token.is_stored_locally() && self.is_secondary_server()) {

@@ -1,21 +1,23 @@
-//! The way of a call through the agent. Each file calls only into those below it.
+//! Moves a call through the agent, from admission to reply. Each file calls only into the files that are listed below
+//! it in this table.
 //!
 //! | file | subject |
 //! |---|---|
-//! | `wake.rs` | what ends a wait: a deadline, a change of the store or of the leader, a quorum, a token |
-//! | `retry.rs` | what ends the wait for another server: its answer, its silence, its loss |
-//! | `advance.rs` | **begin here**: a call is admitted, and `next_step` says what it needs |
-//! | `cached.rs` | the step for a cached read |
-//! | `local.rs` | the step for a request about this agent |
-//! | `read.rs` | the step for a read: answer or block |
-//! | `changes.rs` | the step for a read of a change stream |
-//! | `write.rs` | the step for a write: validate and propose |
-//! | `write_history.rs` | the step for a write to key history, and the stamps of other writes |
-//! | `forward.rs` | the step for a call that runs on another agent |
-//! | `revocation.rs` | changes of a token while its calls wait |
-//! | `authorization.rs` | the permissions of a caller |
-//! | `local_tokens.rs` | the datacenter that serves a request about a token |
-//! | `resolution.rs` | tokens that another agent or datacenter resolves |
+//! | `wake.rs` | wakes calls on a deadline, a store change, a leader change, a quorum or a resolved token |
+//! | `retry.rs` | handles the outcome of a forwarded call: an answer, a timeout or a lost server |
+//! | `advance.rs` | **begin here**: admits a call, and chooses its next step in `next_step` |
+//! | `cached.rs` | serves cached reads |
+//! | `local.rs` | serves requests about this agent |
+//! | `read.rs` | answers or blocks reads |
+//! | `changes.rs` | serves reads of change streams |
+//! | `write.rs` | validates and proposes writes |
+//! | `write_history.rs` | serves writes to key history, and stamps other writes with their time and author |
+//! | `forward.rs` | forwards calls to other agents |
+//! | `offload.rs` | hands large reads to the driver, which runs them on another thread |
+//! | `revocation.rs` | applies token changes to waiting calls |
+//! | `authorization.rs` | determines a caller's permissions |
+//! | `local_tokens.rs` | chooses the datacenter that serves a request about a token |
+//! | `resolution.rs` | resolves tokens through another agent or datacenter |
 
 mod advance;
 mod authorization;
@@ -24,6 +26,7 @@ mod changes;
 mod forward;
 mod local;
 mod local_tokens;
+mod offload;
 mod read;
 mod resolution;
 mod retry;

@@ -1,4 +1,5 @@
-//! Requests that a server answers without the log: reads, prepared queries, renewals and operations on gossip keys.
+//! Serves the requests that a server answers without writing to the log: reads, prepared queries, session renewals and
+//! keyring operations.
 
 use std::sync::Arc;
 
@@ -7,17 +8,21 @@ use crate::agent::Agent;
 use crate::agent::action::{Action, InternalCall, Served};
 use crate::agent::calls::failover::{Failover, NEXT_DATACENTER_AFTER};
 use crate::agent::calls::{Caller, OpenCall, Stage};
-use crate::api::{Call, Error, Kind, Read, ReadMeta, Reply, Request, Response, Source, acl, kv, session, snapshot};
+use crate::api::{
+    Call, Error, Kind, Read, ReadMeta, Reply, Request, Response, Source, acl, health, kv, session, snapshot,
+};
 use crate::id::{Index, Ticket};
 use crate::rules::acl::Authority;
 use crate::state::authorize;
-use crate::state::store::StoreQuery;
+use crate::state::background::{BackgroundTask, Outcome, ReadOutcome, TableRead};
+use crate::state::store::{LONG_QUERY, StoreQuery};
 use crate::state::view::read::{Evaluation, IfUnchanged, Reader, evaluate};
 use crate::state::view::{AgentStatistics, View, queries};
 use crate::state::watch::Interest;
+use crate::time::Instant;
 
 impl Agent {
-    /// Answers an authorized request that writes nothing, or blocks it.
+    /// Answers or blocks an authorized request that writes nothing.
     pub(super) fn serve_read(&mut self, ticket: Ticket, authority: &Authority) {
         let Some(OpenCall { call, caller, .. }) = self.calls.get(ticket) else { return };
         let served = match (&call.request, call.request.kind()) {
@@ -45,7 +50,7 @@ impl Agent {
         self.calls.handle_served(ticket, served);
     }
 
-    /// Answers a read of the store's tables, blocks it, or queues it if it takes long.
+    /// Answers or blocks a read of the store's tables. An expensive read is queued first.
     fn answer_or_block(&mut self, ticket: Ticket, authority: &Authority) {
         let until = self.block_until(ticket).unwrap_or(self.cx.now);
         let Some(open) = self.calls.get(ticket) else { return };
@@ -58,16 +63,49 @@ impl Agent {
             refinement: open.refinement.as_deref(),
         };
         let has_turn = matches!(open.stage, Stage::Queued(_));
+        // History reads must be deferred here, because they never call `fetch`, which defers the other expensive reads.
+        if (has_turn || matches!(request, Request::History(_))) && self.needs_offloading(request) {
+            if !has_turn {
+                return self.settle_read(ticket, Evaluation::Deferred, until, Some(authority));
+            }
+            let task = BackgroundTask::table(TableRead {
+                store: store.clone(),
+                authority: reader.authority.clone(),
+                secret: reader.secret.to_owned(),
+                refinement: reader.refinement.cloned(),
+                request: request.clone(),
+                meta: self.read_meta(),
+                if_unchanged,
+                shared: self.shared_result.begin_read(request),
+                others_wait: self.calls.has_others_queued(),
+                is_forwarded: open.caller.is_agent(),
+            });
+            return self.offload(ticket, authority, task);
+        }
+        let long_rows = self.cx.config.limits.offload_rows.map_or(LONG_QUERY, |rows| rows.min(LONG_QUERY));
         let evaluation = evaluate(store, reader, request, self.read_meta(), if_unchanged, |query| match has_turn {
             true => self.shared_result.read(store, request, self.calls.has_others_queued()),
-            false if store.takes_long(query) => None,
-            // Entries are made for each read.
+            false if store.goes_through(query, long_rows) => None,
+            // A key listing builds its entries on every read, so share the result.
             false if matches!(query, StoreQuery::Kv(kv::Request::List { .. })) => {
+                self.shared_result.read(store, request, self.calls.has_only_woken())
+            }
+            // A change to a service wakes all of its watchers, and each instance needs several lookups, so share the
+            // result.
+            false if matches!(query, StoreQuery::Health(health::Request::Service { .. })) => {
                 self.shared_result.read(store, request, self.calls.has_only_woken())
             }
             false => store.read(query),
         });
-        // A queued read is counted already.
+        self.settle_read(ticket, evaluation, until, Some(authority));
+    }
+
+    /// Answers, blocks or queues a read after its evaluation. `authority` is `None` if the caller's permissions are
+    /// already being watched.
+    fn settle_read(&mut self, ticket: Ticket, evaluation: Evaluation, until: Instant, authority: Option<&Authority>) {
+        let Some(open) = self.calls.get(ticket) else { return };
+        let has_turn = matches!(open.stage, Stage::Queued(_));
+        // A queued read already counts towards the limit on blocked queries.
         let room = if has_turn { Ok(()) } else { self.calls.check_blocked(self.cx.config.limits.blocked_queries) };
         match (evaluation, room) {
             (Evaluation::Answer(mut reply), _) => {
@@ -76,9 +114,11 @@ impl Agent {
             }
             (_, Err(busy)) => self.calls.reply(ticket, Err(busy)),
             (Evaluation::Block { seen }, _) => {
-                let interest = StoreQuery::of(request).and_then(Interest::of);
+                let interest = StoreQuery::of(&open.call.request).and_then(Interest::of);
                 self.calls.block(ticket, interest, until, seen);
-                self.watch_permissions(ticket, authority);
+                if let Some(authority) = authority {
+                    self.watch_permissions(ticket, authority);
+                }
             }
             (Evaluation::Deferred, _) if has_turn => self.calls.reply(ticket, Err(Error::NoAnswer)),
             (Evaluation::Deferred, _) => {
@@ -88,7 +128,34 @@ impl Agent {
         }
     }
 
-    /// Answers a read of the cluster as a whole. All that is committed must be applied.
+    /// Resumes a call after a background task has evaluated it. The call's checks are not repeated, because they
+    /// already passed on the state that the task read.
+    pub(in crate::agent) fn handle_read_done(&mut self, ReadOutcome(outcome): ReadOutcome) {
+        let waiting = self.calls.finish_offloaded();
+        match *outcome {
+            Outcome::Table(evaluation, result) => {
+                let is_current = self.shared_result.finish_read(result);
+                let Some((ticket, read_at)) = waiting else { return self.free_in_background(evaluation) };
+                let query = self.calls.get(ticket).and_then(|open| StoreQuery::of(&open.call.request));
+                // The call had no watch while the task ran, so it may have missed a change.
+                if matches!(evaluation, Evaluation::Block { .. })
+                    && !is_current
+                    && query.is_some_and(|query| self.store.may_have_changed(query, read_at))
+                {
+                    self.calls.wake_one(ticket);
+                }
+                let until = self.block_until(ticket).unwrap_or(self.cx.now);
+                self.settle_read(ticket, evaluation, until, None);
+            }
+            Outcome::Changes(batch, meta) => match waiting {
+                Some((ticket, _)) => self.settle_changes(ticket, batch, meta, None),
+                None => self.free_in_background(batch),
+            },
+        }
+    }
+
+    /// Answers a read that concerns the cluster as a whole. Call this only after all committed entries have been
+    /// applied.
     fn answer_from_view(&mut self, ticket: Ticket) {
         let Some(open) = self.calls.get(ticket) else { return };
         let reply = match (&open.call.request, &open.caller) {
@@ -103,14 +170,16 @@ impl Agent {
                 let reply = piece.map(|value| Response::SnapshotPiece(Read { meta, value }));
                 return self.calls.reply(ticket, reply);
             }
-            // The other server takes the snapshot itself, once it has applied this index.
+            // Return only the index. The server that forwarded the call takes the snapshot itself once it has applied
+            // this index.
             (Request::Snapshot(_), Caller::Peer { .. }) => Some(Response::CaughtUpAt(self.store.index())),
             (request, _) => self.take_view().look(self.cx.now, request),
         };
         self.calls.reply(ticket, reply.ok_or(Error::NoLeader));
     }
 
-    /// Executes a prepared query, or explains it. If nothing is found here, other datacenters may have their turn.
+    /// Executes or explains a prepared query. If there are no local results, the query may fail over to other
+    /// datacenters.
     fn execute(&mut self, ticket: Ticket) {
         let Some(open) = self.calls.get(ticket) else { return };
         let call = &open.call;
@@ -126,7 +195,7 @@ impl Agent {
         }
     }
 
-    /// Asks the next datacenter to execute a prepared query. Those that were asked before may still answer.
+    /// Sends a prepared query to the next failover datacenter. The datacenters queried earlier may still answer.
     pub(super) fn fail_over(&mut self, ticket: Ticket, mut failover: Box<Failover>) {
         let Some(open) = self.calls.get(ticket) else { return };
         if let Some((datacenter, request)) = failover.next() {
@@ -151,19 +220,19 @@ impl Agent {
         }
     }
 
-    /// Returns the metadata of a read, without its index.
+    /// Returns the metadata for a read, without its index.
     pub(super) fn read_meta(&self) -> ReadMeta {
         let last_contact = self.raft.contact_age(self.cx.now);
         let known_leader = self.serves_as_leader() || !self.raft.is_leader() && self.raft.leader().is_some();
         ReadMeta { known_leader, last_contact, ..ReadMeta::default() }
     }
 
-    /// Returns whether this server leads and is ready to serve.
+    /// Returns whether this server is the leader and is ready to serve.
     pub(super) fn serves_as_leader(&self) -> bool {
         self.raft.is_leader() && self.leadership.is_ready()
     }
 
-    /// Returns a view of the store as it is now.
+    /// Creates a view of the current store.
     pub(in crate::agent) fn take_view(&self) -> View {
         let registered = self.services.counts(&self.cx);
         let statistics = AgentStatistics {
@@ -172,7 +241,7 @@ impl Agent {
             registered,
             sync_failure: self.services.registrations.sync_failure(),
         };
-        // Most batches apply nothing, and a clone of the store touches each of its tables.
+        // Reuse the published store if possible. Most batches apply nothing, and cloning the store touches every table.
         let is_current = self.view.store().index() == self.store.index() && !self.has_swept;
         let store = if is_current { Arc::clone(self.view.shared_store()) } else { Arc::new(self.store.clone()) };
         View::new(&self.cx.config, &self.raft, self.serves_as_leader(), store, self.membership.view(), statistics)

@@ -1,6 +1,7 @@
-//! Resolves tokens through the servers of the primary datacenter, and answers in their place during an outage.
+//! Resolves tokens through the primary datacenter's servers. During an outage of those servers, this module answers in
+//! their place.
 //!
-//! [`tokens`](crate::agent::calls::tokens) has the cache and its rules.
+//! The cache and its rules are in [`tokens`](crate::agent::calls::tokens).
 
 use crate::agent::Agent;
 use crate::agent::action::{Action, InternalCall};
@@ -14,24 +15,24 @@ use crate::id::{Index, Ticket};
 use crate::state::authorize;
 use crate::state::store::Store;
 
-/// The treatment of a request about one token on a server of a secondary datacenter.
+/// The way in which a secondary datacenter's server handles a request about a single token.
 pub(super) enum Relay {
-    /// The server resolves the token first, which also shows whether the primary is reachable.
+    /// The server resolves this token first. That attempt also shows whether the primary datacenter is reachable.
     Resolve(String),
-    /// The server answers.
+    /// The server answers with this reply.
     Answer(Reply),
 }
 
 /// Returns the inputs of token resolution. `valid_from` is the index from which the replica is valid.
 pub(super) fn sources<'a>(cx: &'a Context, store: &'a Store, valid_from: Option<Index>) -> Sources<'a> {
     let config = &*cx.config;
-    // Without a replication token, the store holds what an earlier configuration has left.
+    // Without a replication token, the store holds only stale data from an earlier configuration.
     let replicates = config.server && config.acl.replication_token.is_some() && !authorize::keeps_tokens(config);
     let is_valid = replicates && valid_from.is_some_and(|index| store.index() >= index);
     Sources { now: cx.now, config, replica: is_valid.then_some(store) }
 }
 
-/// Returns whether a replica can answer a call.
+/// Returns whether a call concerns a single token. Such a call can be answered from a replica.
 pub(super) const fn is_about_one_token(call: &Call) -> bool {
     matches!(
         call.request,
@@ -52,11 +53,12 @@ impl Agent {
         self.cx.act(Action::Call(InternalCall::Token(question), call));
     }
 
-    /// Sends a probe that is due, and notes how far a restarted server must apply its log before it uses its replica.
+    /// Sends a probe if one is due, to detect the end of an outage. Also records the log index at which the replica
+    /// becomes valid. A restarted server must apply the log up to that index before it uses its replica.
     pub(in crate::agent) fn poll_tokens(&mut self) {
         if self.raft.leader().is_some() {
             let (last, valid_from) = (self.raft.log().last().index, &mut self.calls.tokens.replica_valid_from);
-            // The leader may truncate the log.
+            // Take the minimum, because the leader may truncate this server's log.
             *valid_from = Some(valid_from.map_or(last, |index| index.min(last)));
         }
         if let Some(id) = self.calls.tokens.poll_probe(self.cx.now) {
@@ -64,7 +66,7 @@ impl Agent {
         }
     }
 
-    /// Updates the token cache if the reply to a forwarded call shows that a token is gone.
+    /// Updates the token cache if the reply to a forwarded call shows that a token was deleted.
     pub(super) fn note_deleted_token(&mut self, ticket: Ticket, reply: &Reply) {
         let Some(OpenCall { call, .. }) = self.calls.get(ticket) else { return };
         match (&call.request, reply) {
@@ -75,7 +77,8 @@ impl Agent {
                     self.calls.tokens.handle_logout(sources, &secret);
                 }
             }
-            // Another datacenter does not know the local tokens of this one.
+            // Ignore this error if it comes from a remote datacenter, because remote datacenters do not know this
+            // datacenter's local tokens.
             (_, Err(Error::UnknownToken)) if self.remote_datacenter(call).is_none() => {
                 if let Some(secret) = call.token.clone() {
                     self.calls.tokens.dispute(&secret);
@@ -85,7 +88,8 @@ impl Agent {
         }
     }
 
-    /// Makes a lagging server send a token in full: only that reply tells its age.
+    /// Removes the fingerprint from a token request if this server is lagging. The reply then contains the full token.
+    /// Only a full reply tells the caller how old the data is.
     pub(super) fn reveal_lag(&self, call: &mut Call) {
         if let Request::Acl(acl::Request::Resolve { id, known, .. }) = &mut call.request
             && self.cx.config.server
@@ -96,7 +100,8 @@ impl Agent {
         }
     }
 
-    /// Returns how this server treats a call for the primary datacenter; `None` if it forwards the call.
+    /// Returns how this server handles a token request that is meant for the primary datacenter. Returns `None` if the
+    /// server simply forwards the call.
     pub(super) fn relay_token_request(&self, open: &OpenCall) -> Option<Relay> {
         let (id, read, is_own) = match &open.call.request {
             _ if matches!(open.caller, Caller::Internal(_)) => return None,
@@ -105,7 +110,7 @@ impl Agent {
             _ => return None,
         };
         let (sources, tokens) = (self.token_sources(), &self.calls.tokens);
-        // Without a replica, the server's cache may still know of a deletion that a client agent has missed.
+        // Even without a replica, the server's cache may know of a deletion that a client agent has missed.
         let may_answer =
             sources.config.acl.when_down == DownPolicy::ExtendCache && (sources.replica.is_some() || !is_own);
         let is_for_primary = open.call.datacenter == sources.config.acl.datacenter;
@@ -134,7 +139,8 @@ impl Agent {
         }))
     }
 
-    /// Answers a request for the caller's own token from the replica, which reflects the primary's `index`.
+    /// Answers a request for the caller's own token from the replica. The replica is current up to `index`, which
+    /// refers to the primary datacenter's log.
     fn own_token_from_replica(&self, call: &Call, index: Index) -> Reply {
         let Request::Acl(request) = &call.request else { return Err(Error::NoAnswer) };
         authorize::authorize(&self.cx.config, &self.store, self.cx.now, None, &call.request)?;

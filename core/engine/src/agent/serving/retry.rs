@@ -1,9 +1,11 @@
-//! The outcome of a forwarded call: its server answers, refuses, stays silent or is gone.
+//! Handles the outcome of a forwarded call: the server answers, rejects the call, times out or disappears.
 //!
-//! A call goes to a second server only if it is idempotent, or the first one is known to have done nothing.
+//! A call is retried on another server only if it is idempotent, or if the first server is known not to have executed
+//! it.
 //!
-//! A keyring change can take a minute, so its sender cannot tell a lost message from a slow operation. The sender resends
-//! the change to the same run of the same server, which starts the change once and repeats its reply.
+//! A keyring change can take a minute, so the sender cannot distinguish a lost message from a slow operation. The
+//! sender therefore resends the change to the same server, with the same run ID. The server executes the change only
+//! once, and repeats its reply.
 
 use std::net::SocketAddr;
 
@@ -20,9 +22,9 @@ impl Agent {
     /// Handles the answer to a forwarded call.
     pub(in crate::agent) fn handle_answer(&mut self, from: PeerId, id: CallId, run_id: u64, outcome: ForwardOutcome) {
         let ticket = Ticket(id.0);
-        let Some((open, attempt)) = self.calls.forwarded(ticket) else { return };
+        let Some((open, attempt)) = self.calls.forwarded(ticket) else { return self.discard_answer(outcome) };
         if run_id != self.calls.run_id || attempt.to != from {
-            return;
+            return self.discard_answer(outcome);
         }
         let has_state = self.cx.config.server && self.remote_datacenter(&open.call).is_none();
         match outcome {
@@ -43,10 +45,11 @@ impl Agent {
             }
             ForwardOutcome::Reply(reply) => {
                 if attempt.term.is_none() && matches!(reply, Err(Error::NoLeader | Error::LeaderUnreachable)) {
-                    // Another server may reach the leader.
+                    // Prefer another server next time, because it may be able to reach the leader.
                     self.membership.router.deprioritize(from);
                 }
-                // Only the run that a write was meant for answers it.
+                // A write is addressed to one run of a server, and only that run can answer it. The reply therefore
+                // confirms the server's run ID or term.
                 let mut has_waiting_calls = false;
                 if let Some(router) = self.membership.router_for(&self.cx.config, open.call.datacenter.as_deref())
                     && !open.call.request.is_idempotent()
@@ -72,21 +75,23 @@ impl Agent {
                     router.learn_run(self.cx.now, from, run);
                 }
                 if named != 0 {
-                    // The server has restarted, and its previous run may have carried the call out.
+                    // The server has restarted, and may have executed the call before the restart.
                     self.calls.reply(ticket, Err(self.lost_contact(&open.call)));
                 } else if attempt.is_inquiry {
-                    // Otherwise this answers a late copy of the inquiry, and the call itself was sent.
+                    // Send the real call only if the current attempt is an inquiry for the run ID. Otherwise the call
+                    // has already been sent, and this reply belongs to a delayed duplicate of the inquiry.
                     self.send_forward(ticket);
                 }
             }
-            // The refusal of an earlier attempt says nothing about this one.
+            // The rejection of an earlier attempt does not apply to the current one.
             ForwardOutcome::NotLeader { term, .. } if term != attempt.term.unwrap_or(ANY_SERVER) => {}
             ForwardOutcome::NotLeader { leader, .. } => self.handle_refusal(ticket, attempt, leader),
         }
     }
 
-    /// Handles the end of a connection. The server may restart, so it must confirm its term or run before it gets another write.
-    /// The `unsent` writes have reached nobody, and wait for that confirmation or for another server.
+    /// Handles a closed connection. The server may be restarting, so it must confirm its term or run ID before this
+    /// agent sends it another write. The writes in `unsent` never reached the server. They wait for that confirmation
+    /// or for another server.
     pub(in crate::agent) fn handle_disconnected(&mut self, address: SocketAddr, unsent: &[SentCall]) {
         self.membership.handle_disconnected(address);
         if self.raft.leader_address().is_some_and(|(_, leader)| leader == address) {
@@ -105,7 +110,8 @@ impl Agent {
         }
     }
 
-    /// Looks for another server, as this one does not lead and has done nothing.
+    /// Retries a call on another server after a "not the leader" reply. The server that sent the reply has not executed
+    /// the call.
     fn handle_refusal(&mut self, ticket: Ticket, Attempt { to, term, .. }: Attempt, leader: Option<LeaderInfo>) {
         if self.cx.config.server {
             self.renew_leader_deadline(ticket);
@@ -134,12 +140,12 @@ impl Agent {
             return self.fail_forwarded(ticket, to, error);
         }
         let may_repeat = attempt.is_inquiry || call.request.is_idempotent();
-        // An older server would start a finished keyring change again.
+        // An older server would execute a completed keyring change again.
         let may_resend = may_repeat || call.request.changes_keyring() && self.cx.reads(to) >= Protocol::V10;
         let is_first = attempt.resend == self.first_resend(call);
         let remote = self.remote_datacenter(call);
         let Some(router) = self.membership.router_for(config, remote) else {
-            // Raft tells a server when its leader is gone.
+            // A server needs no router here, because raft detects the loss of its leader.
             return self.back_off(ticket, attempt, may_resend);
         };
         let is_relayed = !config.server && (remote.is_some() || Target::of(config, &call.request) == Target::Leader);
@@ -189,7 +195,8 @@ impl Agent {
         }
     }
 
-    /// Suspects the leader that has left a client agent's call unanswered, and looks for another way to it.
+    /// Handles a leader that has left a client agent's call unanswered. Marks the leader as suspect, and looks for
+    /// another route to the leader.
     fn suspect_leader(&mut self, ticket: Ticket, attempt: Attempt, may_repeat: bool) {
         let router = &mut self.membership.router;
         if router.last_leader().is_none_or(|leader| leader.id != attempt.to) {
@@ -211,7 +218,8 @@ impl Agent {
         self.calls.reply(ticket, Err(error));
     }
 
-    /// Gives a query that has blocked for long the full time to find another leader: there was one until a moment ago.
+    /// Gives a blocked query a new deadline for finding a leader. The query may have been open for a long time, but the
+    /// leader was lost only just now.
     fn renew_leader_deadline(&mut self, ticket: Ticket) {
         let (now, deadline) = (self.cx.now, self.leader_deadline());
         let blocks = |open: &OpenCall| open.call.request.is_blocking();
@@ -220,7 +228,7 @@ impl Agent {
         }
     }
 
-    /// Learns from a server who leads, if any does.
+    /// Records the leader that a server has reported, if any, and advances the calls that were waiting for it.
     pub(in crate::agent) fn learn_leader(&mut self, from: PeerId, leader: Option<LeaderInfo>) {
         let raft = &self.cx.config.raft;
         let timeout = raft.election_timeout + raft.election_spread;
@@ -235,7 +243,8 @@ impl Agent {
         }
     }
 
-    /// Sends the calls that wait for a leader, or for an earlier one, to the new leader.
+    /// Sends calls to the new leader. This covers the calls that are waiting for a leader, and the calls that were sent
+    /// to an earlier leader.
     pub(in crate::agent) fn handle_new_leader(&mut self) {
         self.advance_held();
         let leader = match self.cx.config.server {
@@ -246,7 +255,8 @@ impl Agent {
         self.services.registrations.handle_new_leader(self.cx.now);
     }
 
-    /// Restarts the forwarded calls whose attempt `is_lost`, unless they may have taken effect.
+    /// Restarts each forwarded call for which `is_lost` returns `true`. Skips any call that may already have taken
+    /// effect.
     pub(in crate::agent) fn reroute(&mut self, is_lost: impl Fn(&Attempt) -> bool) {
         for ticket in self.calls.in_stage(|open| matches!(&open.stage, Stage::Forwarded(attempt) if is_lost(attempt))) {
             let Some((open, attempt)) = self.calls.forwarded(ticket) else { continue };
@@ -254,7 +264,7 @@ impl Agent {
                 self.abandon(attempt.to, ticket);
                 self.restart(ticket);
             } else {
-                // The server, if it lives, has a moment to report the result of the write.
+                // Give the server a short time to report the result of the write, in case it is still alive.
                 let give_up = attempt.give_up.min(self.cx.now + self.cx.config.raft.heartbeat_interval * 2);
                 self.calls.enter(ticket, Stage::Forwarded(Attempt { give_up, ..attempt }), Some(give_up));
             }
@@ -262,8 +272,8 @@ impl Agent {
     }
 }
 
-/// Returns whether a healthy server may take long to answer: it waits for a change, for all agents, or for other
-/// datacenters.
+/// Returns whether a request can be slow even on a healthy server. Such a request may have to wait for a change, for
+/// all agents, or for other datacenters.
 fn is_slow(request: &Request) -> bool {
     let may_fail_over = matches!(request, Request::Prepared(prepared::Request::Execute { .. }));
     request.is_blocking() || request.changes_keyring() || may_fail_over

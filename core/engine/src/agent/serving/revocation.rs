@@ -1,4 +1,5 @@
-//! Applies changes of tokens to the calls that are already waiting: blocking queries, event lists, streams and output of jobs.
+//! Applies token changes to calls that are already waiting: blocking queries, event listings, streams and reads of job
+//! output.
 
 use super::authorization::caller_token;
 use crate::agent::Agent;
@@ -10,11 +11,12 @@ use crate::rules::acl::Authority;
 use crate::state::authorize;
 use crate::time::{Duration, Instant};
 
-/// The shortest and the longest time between two rechecks of a token whose changes the store does not report.
+/// The minimum and maximum interval between rechecks of a token. Rechecks are needed if the store does not report the
+/// token's changes.
 const RECHECK_PERIOD: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
 impl Agent {
-    /// Has a waiting call evaluated again when the permissions that it was authorized with change.
+    /// Arranges for a waiting call to be re-evaluated when its token's permissions change.
     pub(super) fn watch_permissions(&mut self, ticket: Ticket, authority: &Authority) {
         let Some(call) = self.calls.get(ticket).map(|open| &open.call) else { return };
         let is_owner = call.token.is_none() && matches!(call.request, Request::Agent(_));
@@ -24,7 +26,8 @@ impl Agent {
         }
     }
 
-    /// Resolves a watched token again, and wakes its calls if its permissions have changed. Returns false if a server must be asked first.
+    /// Resolves a watched token again, and wakes its calls if its permissions have changed. Returns `false` if a server
+    /// must be queried first.
     pub(super) fn recheck_token(&mut self, secret: &str) -> bool {
         if !self.calls.permissions.contains(secret) {
             return true;
@@ -34,7 +37,7 @@ impl Agent {
         let due = authority.as_ref().map_or(Some(self.cx.now + RECHECK_PERIOD.1), |known| self.next_recheck(known));
         for ticket in self.calls.permissions.update(secret, authority, due) {
             lictor_base::reached!("the permissions of a waiting call change");
-            match self.refusal_of_collecting(ticket) {
+            match self.deny_collect_if_revoked(ticket) {
                 Some(error) => self.calls.reply(ticket, Err(error)),
                 None => self.calls.wake_outdated(ticket),
             }
@@ -42,8 +45,9 @@ impl Agent {
         true
     }
 
-    /// Ends the wait of a call for the output of a job, if the caller may no longer read it. Returns the error for the call.
-    fn refusal_of_collecting(&mut self, ticket: Ticket) -> Option<Error> {
+    /// Checks whether a waiting call may still read a job's output. If not, ends the wait and returns the error for the
+    /// call.
+    fn deny_collect_if_revoked(&mut self, ticket: Ticket) -> Option<Error> {
         let open = self.calls.get(ticket).filter(|open| open.stage == Stage::Pending)?;
         let Request::Exec(request) = &open.call.request else { return None };
         let error = self.authorize_local(&open.call)?.err()?;
@@ -51,12 +55,13 @@ impl Agent {
         Some(error)
     }
 
-    /// Returns when a token must be resolved again; `None` if the store reports every change of it.
+    /// Returns the time at which a token must be resolved again. Returns `None` if the store reports all changes to the
+    /// token.
     fn next_recheck(&self, authority: &Authority) -> Option<Instant> {
         let (config, now) = (&self.cx.config, self.cx.now);
         let period = (config.acl.ttl.unwrap_or(Acl::TTL) / 8).clamp(RECHECK_PERIOD.0, RECHECK_PERIOD.1);
         let is_cached = !(config.server && authorize::keeps_tokens(config));
-        // The time of day may be set, so an expiry is polled, too.
+        // Poll for the expiry as well, because the wall clock may be adjusted.
         let expiry = authority.holder().and_then(|holder| holder.expires).map(|expires| {
             let left = expires.saturating_sub(config.time_of_day(now).unwrap_or_default());
             now + left.clamp(Duration::from_millis(1), period)

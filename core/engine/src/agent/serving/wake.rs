@@ -1,4 +1,4 @@
-//! The ends of waits. A call that can go on is advanced, and passes all gates again.
+//! Handles the events that end a call's wait. A woken call is advanced, and goes through all checks again.
 
 use bytes::Bytes;
 
@@ -14,11 +14,11 @@ use crate::disk::file::FileOp;
 use crate::id::Ticket;
 use crate::state::store::{StoreChange, StoreQuery};
 
-/// The most woken calls that one batch evaluates.
-const WOKEN_AT_ONCE: usize = 1024;
+/// The maximum number of woken calls that one batch evaluates.
+const MAX_WOKEN_PER_BATCH: usize = 1024;
 
 impl Agent {
-    /// Wakes the blocked queries and updates the session timers that a change of the store concerns.
+    /// Handles a change to the store: wakes the affected blocking queries, and updates the affected session timers.
     pub(in crate::agent) fn handle_change(&mut self, change: &StoreChange) {
         self.shared_result.note_change(change);
         self.calls.wake(change);
@@ -28,14 +28,14 @@ impl Agent {
         self.leadership.observe_change(self.cx.now, &self.store, change);
     }
 
-    /// Advances the blocked queries whose result may have changed, up to the limit of a batch.
+    /// Advances the blocked queries whose result may have changed, up to the per-batch limit.
     pub(in crate::agent) fn advance_woken(&mut self) {
         if self.cx.chooses_rarely(&mut self.rng, 8)
             && let Some(ticket) = self.calls.any_blocked(&mut self.rng)
         {
             self.advance(ticket);
         }
-        for _ in 0..WOKEN_AT_ONCE {
+        for _ in 0..MAX_WOKEN_PER_BATCH {
             let Some(ticket) = self.calls.pop_woken() else { return };
             if self.may_have_changed(ticket) {
                 self.advance(ticket);
@@ -43,7 +43,7 @@ impl Agent {
         }
     }
 
-    /// Returns whether a blocked call's result may be newer than what it asked for.
+    /// Returns whether a blocked call's result may have changed since the index that the call specified.
     fn may_have_changed(&self, ticket: Ticket) -> bool {
         let Some(open) = self.calls.get(ticket) else { return false };
         if open.is_outdated || matches!(open.call.request, Request::Changes(_)) {
@@ -57,17 +57,20 @@ impl Agent {
                 .is_some_and(|question| self.store.may_have_changed(question, read.index))
     }
 
-    /// Advances one long read. All other work has its turn before the next one.
+    /// Advances one queued read. Other work gets to run before the next one.
     pub(in crate::agent) fn advance_queued(&mut self) {
         if let Some(ticket) = self.calls.next_queued() {
             self.advance(ticket);
         }
-        if self.calls.next_queued().is_none() {
+        if !self.calls.has_queued() {
             self.shared_result.forget();
+        }
+        while let Some(result) = self.shared_result.pop_obsolete() {
+            self.free_in_background(result);
         }
     }
 
-    /// Advances the calls whose read-index round a quorum has confirmed.
+    /// Advances the calls that were waiting for a read-index round, once a quorum has confirmed that round.
     pub(in crate::agent) fn advance_confirmed(&mut self) {
         let Some(round) = self.raft.confirmed_round() else { return };
         for ticket in self.calls.confirmed_by(round) {
@@ -75,14 +78,15 @@ impl Agent {
         }
     }
 
-    /// Advances the calls that wait for an index which the store has applied.
+    /// Advances the calls that were waiting for the store to apply an index, once the store has applied it.
     pub(in crate::agent) fn advance_caught_up(&mut self) {
         for ticket in self.calls.caught_up_by(self.store.index()) {
             self.advance(ticket);
         }
     }
 
-    /// Records a server's reply about a token, and advances the calls that wait for it unless the leader must confirm it.
+    /// Records a server's reply about a token. Advances the calls that are waiting for the token, unless the leader
+    /// must confirm the reply first.
     pub(in crate::agent) fn handle_token_reply(&mut self, question: Question, reply: &Reply) {
         let sources = sources(&self.cx, &self.store, self.calls.tokens.replica_valid_from);
         if self.calls.tokens.handle_reply(sources, &question, reply) {
@@ -92,14 +96,14 @@ impl Agent {
         }
     }
 
-    /// Leaves a token to the down policy, as a call has waited for it long enough.
+    /// Applies the ACL down policy to a token after the attempt to resolve it has timed out.
     fn handle_token_timeout(&mut self, id: &str) {
         let sources = sources(&self.cx, &self.store, self.calls.tokens.replica_valid_from);
         self.calls.tokens.handle_timeout(sources, id);
         self.handle_token(id);
     }
 
-    /// Advances the calls that wait for a token, which `authority_of` can now decide.
+    /// Advances the calls that are waiting for a token, now that `authority_of` can resolve it.
     fn handle_token(&mut self, id: &str) {
         self.recheck_token(id);
         let waiting =
@@ -109,7 +113,7 @@ impl Agent {
         }
     }
 
-    /// Resolves the tokens of waiting calls again, as far as that is due.
+    /// Resolves the token of each waiting call again, if the token is due for a recheck.
     pub(in crate::agent) fn recheck_tokens(&mut self) {
         while let Some(secret) = self.calls.permissions.pop_due(self.cx.now) {
             if self.recheck_token(&secret) {
@@ -123,7 +127,7 @@ impl Agent {
         }
     }
 
-    /// Gives the servers' reply to the cache, and serves the calls that wait for it.
+    /// Passes the servers' reply to the cache, and serves the calls that are waiting for it.
     pub(in crate::agent) fn handle_cache_reply(&mut self, id: u64, reply: Reply) {
         for (ticket, outcome) in self.cache.handle_reply(&mut self.cx, id, reply) {
             if self.settle_cached(ticket, outcome) {
@@ -132,7 +136,8 @@ impl Agent {
         }
     }
 
-    /// Advances the calls that wait for the reset file. A file that allows a bootstrap is used up.
+    /// Advances the calls that are waiting for the ACL reset file. If the file allows a bootstrap, the agent deletes
+    /// the file so that it works only once.
     pub(in crate::agent) fn handle_reset_file(&mut self, content: &[u8]) {
         let index = reset_index_in(content);
         for ticket in self.calls.in_stage(|open| open.stage == Stage::ReadingReset) {
@@ -147,7 +152,7 @@ impl Agent {
         }
     }
 
-    /// Handles the answer to a fetch, and restarts the calls that wait for keys.
+    /// Handles the result of a key fetch, and restarts the calls that are waiting for keys.
     pub(in crate::agent) fn handle_fetched(&mut self, id: u64, body: Result<Bytes, String>) {
         if self.logins.handle_fetched(&mut self.cx, id, body) {
             for ticket in self.calls.in_stage(|open| open.stage == Stage::FetchingKeys) {
@@ -160,7 +165,7 @@ impl Agent {
     pub(in crate::agent) fn handle_leadership_lost(&mut self) {
         let relied = |open: &OpenCall| match open.stage {
             Stage::Confirming(_) | Stage::Blocked | Stage::Queued(_) => true,
-            // A write that waited for the first entry of the term.
+            // This covers a write that was waiting for the first entry of the term.
             Stage::CatchingUp(_) => open.call.request.read_options().is_none(),
             _ => false,
         };
@@ -171,7 +176,8 @@ impl Agent {
             self.restart(ticket);
         }
         self.answer_transfers();
-        // The next leader may still commit these proposals, or replace them.
+        // The next leader may still commit or replace these proposals, so give them a deadline instead of failing them
+        // now.
         let deadline = self.cx.now + self.cx.config.limits.leader_wait;
         let (leads, term) = (self.raft.is_leader(), self.raft.status().term);
         let left = |open: &OpenCall| matches!(open.stage, Stage::Proposed(at) if !leads || at.term < term);
@@ -180,7 +186,7 @@ impl Agent {
         }
     }
 
-    /// Answers the requests for a leadership transfer, once a leader is known.
+    /// Answers the pending leadership transfer requests once a leader is known.
     fn answer_transfers(&mut self) {
         let Some(leader) = self.raft.leader() else { return };
         for ticket in self.calls.in_stage(|open| open.stage == Stage::Transferring) {
@@ -192,8 +198,9 @@ impl Agent {
             let is_done = leader != self.cx.config.id && is_wanted;
             let ends = self.calls.get(ticket).is_some_and(|open| open.call.request == agent::Request::StepDown.into());
             if is_done && ends {
-                // The owner stops the agent at the reply. Until others know the new leader, their calls should be
-                // refused and not lost.
+                // Delay the reply, because the driver stops the agent as soon as it receives the reply. Until the other
+                // agents know the new leader, this server should stay up to reject their calls, which would otherwise
+                // be lost.
                 let later = self.cx.now + self.cx.config.raft.heartbeat_interval * 2;
                 self.calls.enter(ticket, Stage::SteppingDown, Some(later));
                 continue;
@@ -202,7 +209,7 @@ impl Agent {
         }
     }
 
-    /// Handles the deadline of a call, whose meaning depends on the stage.
+    /// Handles a call's deadline. The effect depends on the call's stage.
     pub(in crate::agent) fn handle_deadline(&mut self, ticket: Ticket) {
         let Some(open) = self.calls.get(ticket) else { return };
         let reply = match (&open.stage, &open.call.request) {
@@ -219,7 +226,7 @@ impl Agent {
             (Stage::Held, _) if self.cx.config.server && self.remote_datacenter(&open.call).is_some() => {
                 Err(self.unreached(&open.call))
             }
-            // A leader holds a call only while its members or its leadership are changing.
+            // A leader holds a call only during a membership change or a leadership transfer.
             (Stage::Held, _) if self.serves_as_leader() => Err(Error::ChangeUnderWay),
             (Stage::Held, _) if !self.cx.config.server && self.membership.router.is_empty() => Err(Error::NoServers),
             (Stage::Held | Stage::Confirming(_) | Stage::CatchingUp(_) | Stage::Queued(_), _) => Err(Error::NoLeader),

@@ -1,4 +1,4 @@
-//! Requests that the leader proposes: commands, and changes of raft's members and of its leader.
+//! Serves the requests that the leader executes: writes to the log, membership changes and leadership transfers.
 
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
@@ -21,7 +21,7 @@ use crate::state::store::Command;
 use crate::state::store::acl::Stamp;
 
 impl Agent {
-    /// Carries out an authorized write on the leader.
+    /// Serves an authorized write on the leader.
     pub(super) fn serve_write(&mut self, ticket: Ticket, authority: &Authority) {
         let Some(open) = self.calls.get(ticket) else { return };
         match &open.call.request {
@@ -61,8 +61,9 @@ impl Agent {
         }
     }
 
-    /// Proposes a write, unless an entry that is not yet applied would take away its permission. Then the call waits for that entry and
-    /// is authorized again.
+    /// Proposes a write, unless the caller's permission is about to be revoked. This happens if the log contains a
+    /// revoking entry that has not been applied yet. The call then waits until that entry is applied, and is authorized
+    /// again.
     fn propose_unless_overtaken(&mut self, ticket: Ticket, authority: &Authority) {
         let (log, term) = (self.raft.log(), self.raft.status().term);
         let last = log.last().index;
@@ -79,7 +80,8 @@ impl Agent {
         self.propose(ticket, authority);
     }
 
-    /// Proposes the command for an authorized [`acl::AuthChange`], or has the call wait for keys.
+    /// Proposes the command for an authorized [`acl::AuthChange`]. If the auth method's keys must be fetched first,
+    /// makes the call wait for them.
     fn serve_auth(&mut self, ticket: Ticket) {
         let Some(OpenCall { call, opened, .. }) = self.calls.get(ticket) else { return };
         let Request::Acl(acl::Request::Auth(change)) = &call.request else { return };
@@ -102,7 +104,7 @@ impl Agent {
         }
     }
 
-    /// Asks for the file that may allow another bootstrap of access control. All calls that wait for it share one read.
+    /// Asks the driver to read the ACL reset file, which may allow another bootstrap. All waiting calls share one read.
     fn read_reset_file(&mut self, ticket: Ticket) {
         if self.calls.in_stage(|open| open.stage == Stage::ReadingReset).is_empty() {
             self.cx.output(Output::ReadFile { file: RESET_FILE.to_owned(), limit: 256 });
@@ -110,7 +112,7 @@ impl Agent {
         self.calls.enter(ticket, Stage::ReadingReset, Some(self.cx.now + self.cx.config.limits.forward_wait / 2));
     }
 
-    /// Validates a write, and appends its command to the log.
+    /// Validates a write and appends its command to the log.
     fn propose(&mut self, ticket: Ticket, authority: &Authority) {
         let Some(open) = self.calls.get_mut(ticket) else { return };
         if self.store.protocol() < Protocol::V10 && authorize::stores_command_rules(&open.call.request) {
@@ -130,7 +132,7 @@ impl Agent {
             store: &self.store,
             lock_delays: &self.leadership.lock_delays,
             authority,
-            fresh: if write::draws_id(request) { self.rng.uuid() } else { uuid::Uuid::nil() },
+            fresh: if write::needs_fresh_id(request) { self.rng.uuid() } else { uuid::Uuid::nil() },
             time_of_day: self.cx.config.time_of_day(self.cx.now),
             reset_index: open.reset_index.unwrap_or_default(),
         };
@@ -160,7 +162,7 @@ impl Agent {
         self.append(ticket, &command);
     }
 
-    /// Appends a call's command to the log, unless the protocol in force or a limit prevents that.
+    /// Appends a call's command to the log, unless the active protocol version or a limit prevents it.
     pub(super) fn append(&mut self, ticket: Ticket, command: &Command) {
         let (bytes, needed) = command.encode();
         if needed > self.store.protocol() {
@@ -176,12 +178,12 @@ impl Agent {
         }
         match self.raft.propose(bytes) {
             Some(position) => self.calls.enter(ticket, Stage::Proposed(position), None),
-            // A leadership transfer is under way.
+            // A leadership transfer is in progress.
             None => self.hold(ticket),
         }
     }
 
-    /// Adds a member to raft, or changes its address.
+    /// Adds a server to the raft configuration, or changes its address.
     fn add_peer(&mut self, ticket: Ticket, id: PeerId, address: SocketAddr) {
         let result = match self.raft.members().address(id) {
             None => self.change_members(Change::Add { id, address }),
@@ -194,7 +196,7 @@ impl Agent {
         self.await_change(ticket, result, Error::AddressTaken(address.to_string()));
     }
 
-    /// Removes a member from raft.
+    /// Removes a server from the raft configuration.
     fn remove_peer(&mut self, ticket: Ticket, peer: operator::Peer) {
         let mut servers = self.raft.members().servers.iter();
         let (found, unknown) = match peer {
@@ -208,8 +210,8 @@ impl Agent {
         self.await_change(ticket, result, unknown);
     }
 
-    /// Has a call wait for its change of raft's members, or answers it. `invalid` is the error for a wrong ID or
-    /// address.
+    /// Makes a call wait until its membership change is applied. If the change could not be proposed, answers the call
+    /// immediately. `invalid` is the error to return for a wrong ID or address.
     fn await_change(&mut self, ticket: Ticket, result: Result<Position, ChangeError>, invalid: Error) {
         match result {
             Ok(position) => self.calls.enter(ticket, Stage::Proposed(position), None),
@@ -223,12 +225,12 @@ impl Agent {
         }
     }
 
-    /// Transfers leadership to a server, or to whichever is best prepared.
+    /// Transfers leadership to the given server, or to the most up-to-date one if `to` is `None`.
     pub(super) fn transfer_leadership(&mut self, ticket: Ticket, to: Option<PeerId>) {
         if to == Some(self.cx.config.id) {
             self.calls.reply(ticket, Ok(Response::Done(true)));
         } else if self.raft.transfer_leadership(to).is_some() {
-            // The transfer itself succeeds or fails sooner.
+            // This deadline is a fallback, because the transfer succeeds or fails sooner.
             let give_up = self.cx.now + self.cx.config.raft.election_timeout * 2;
             self.calls.enter(ticket, Stage::Transferring, Some(give_up));
         } else {

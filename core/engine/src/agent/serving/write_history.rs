@@ -1,4 +1,4 @@
-//! Writes to key history, and the stamps of other writes.
+//! Serves writes to key history, and stamps other writes with their time and author.
 
 use std::ops::ControlFlow;
 
@@ -10,7 +10,7 @@ use crate::state::authorize;
 use crate::state::store::{Command, history};
 
 impl Agent {
-    /// Returns the command for an authorized write to history, or else the reply to the call.
+    /// Converts an authorized history write into its command, or returns the reply if no command is needed.
     pub(super) fn history_command(&self, request: &Request, authority: &Authority) -> ControlFlow<Reply, Command> {
         let command = match request.clone() {
             Request::Enable { prefix, settings } => history::Command::Enable { prefix, settings },
@@ -22,7 +22,8 @@ impl Agent {
             Request::Rollback { scope, to, cas } => {
                 let verdict = match self.store.plan_rollback(&scope, to, cas, None) {
                     Ok(Some(steps)) if !steps.is_empty() => authorize::check_rollback(authority, &scope, &steps),
-                    // Any token may request a rollback without an effect, so it must not reach the log.
+                    // Any token is allowed to request a rollback that has no effect, so keep such rollbacks out of the
+                    // log.
                     plan => {
                         return ControlFlow::Break(plan.map(|steps| self.store.rollback_response(steps.as_deref())));
                     }
@@ -41,7 +42,8 @@ impl Agent {
         ControlFlow::Continue(command)
     }
 
-    /// Runs `propose`, which appends an entry that turns history on unless it refuses the call. Later entries then get stamps.
+    /// Runs `propose` for a call that enables history. `propose` either appends a log entry or rejects the call. If it
+    /// appended an entry, all later entries are stamped with their time and author.
     pub(super) fn enabling_history(&mut self, propose: impl FnOnce(&mut Self)) {
         let last = self.raft.log().last().index;
         propose(self);

@@ -1,9 +1,10 @@
-//! Renews the [mark of the log](LogMark) in the background, soon after each write that became durable, the last one
-//! included. What the log lost since the last renewal looks like a crash, so the pause between two is short.
+//! Updates the [log mark](LogMark) in the background. An update follows shortly after each log write becomes durable,
+//! even if no further write arrives. Updates are frequent, because recovery can detect lost entries only up to the last
+//! update. The loss of later entries looks like an ordinary crash.
 //!
-//! The renewal has to cost the log's own syncs nothing. It is a file task, one at a time, and mostly overwrites the few
-//! bytes in place: then the file system has no journal to write, which the log would wait for. They lie in one sector,
-//! which disks write as a whole.
+//! An update must not slow down the syncs of the log itself. Updates run as file tasks, one at a time, and usually
+//! overwrite a few bytes in place. Overwriting does not touch the file system's journal, so the log does not have to
+//! wait for a journal write. The bytes fit in one sector, and disks write a sector atomically.
 
 use bytes::Bytes;
 
@@ -15,22 +16,23 @@ use crate::id::WriteSeq;
 use crate::recovery::{LOG_MARK, LogMark, Recovered};
 use crate::time::{Duration, Instant};
 
-/// The time between the beginnings of two renewals. A mark is at most 100 ms behind, and its own sync takes some of
-/// that.
+/// The minimum interval between the starts of two updates. The mark may lag behind the log by at most 100 ms, and
+/// syncing the mark uses part of that time.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// The time until the next attempt after the disk had no room.
-const NO_ROOM_PAUSE: Duration = Duration::from_secs(1);
+/// The delay before retrying an update that failed because the disk was full.
+const DISK_FULL_PAUSE: Duration = Duration::from_secs(1);
 
-/// The mark of the log: the one on the disk, and the one that should be there.
+/// Keeps the log mark on disk in step with the log.
 #[derive(Debug)]
 pub(super) struct LogMarker {
     wanted: LogMark,
-    /// The mark on the disk and its size in bytes; `None` if there is none, or a full disk may have left it incomplete.
+    /// The mark on disk and its size in bytes. It is `None` if there is no mark. It is also `None` after a write has
+    /// failed on a full disk, because the mark may then be incomplete.
     on_disk: Option<(LogMark, usize)>,
     /// The mark that is being written.
     pending: Option<(LogMark, usize)>,
-    /// The earliest time of the next renewal.
+    /// The earliest time of the next update.
     next: Instant,
 }
 
@@ -41,7 +43,8 @@ impl LogMarker {
         Self { wanted: LogMark::default(), on_disk, pending: None, next: Instant::ZERO }
     }
 
-    /// Renews the mark if that is due. `extent` is how far the log reaches, if that has changed; all of it is durable.
+    /// Starts an update of the mark if one is due. `extent` is the new durable end of the log, or `None` if it has not
+    /// changed.
     pub(super) fn poll(&mut self, cx: &mut Context, extent: Option<Extent>, has_peers: bool) {
         self.wanted = LogMark { extent: extent.unwrap_or(self.wanted.extent), has_peers };
         if self.pending.is_some() || !self.is_behind() || cx.now < self.next {
@@ -54,26 +57,26 @@ impl LogMarker {
         cx.write_log_mark(bytes, fits);
     }
 
-    /// Handles the end of a renewal.
+    /// Handles the result of an update.
     pub(super) fn handle_written(&mut self, now: Instant, outcome: JobOutcome) {
         let written = self.pending.take();
         self.on_disk = written.filter(|_| outcome == JobOutcome::Done);
         if outcome == JobOutcome::NoRoom {
-            self.next = now + NO_ROOM_PAUSE;
+            self.next = now + DISK_FULL_PAUSE;
         }
     }
 
-    /// Returns when to call [`poll`](Self::poll) though nothing else happened.
+    /// Returns when [`poll`](Self::poll) must be called next, even if there is no other input.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         (self.pending.is_none() && self.is_behind()).then_some(self.next)
     }
 
-    /// Returns whether the mark on the disk covers a write.
+    /// Returns whether the mark on disk covers the write `seq`.
     pub(super) fn covers(&self, seq: WriteSeq) -> bool {
         self.on_disk.map_or(WriteSeq(0), |(mark, _)| mark.extent.seq) >= seq
     }
 
-    /// Returns whether there is a mark of this log on the disk.
+    /// Returns whether a valid mark for this log is on disk.
     pub(super) fn is_on_disk(&self) -> bool {
         self.on_disk.is_some()
     }

@@ -1,4 +1,5 @@
-//! The agent's disk: the log's writer, its mark, and snapshots.
+//! The agent's storage state machine, which manages the log writer, the log mark and snapshots. In each batch, the
+//! `Agent` hands over the raft state that must be persisted.
 
 mod log_mark;
 mod snapshots;
@@ -20,23 +21,24 @@ use crate::recovery::{PEERS, Recovered, needed};
 use crate::state::snapshot::Snapshot;
 use crate::time::Instant;
 
-/// The log's writer, and snapshots.
+/// The state of a server's disk: the log writer, the snapshots, and the disk's health.
 #[derive(Debug)]
 pub(super) struct Storage {
     writer: Writer,
     pub(super) snapshots: Snapshots,
-    /// Bytes that this batch has brought into the log: they need room on the disk, but are not written yet.
+    /// The number of bytes that this batch has added to the log. These bytes need disk space but have not been written
+    /// yet.
     batch_bytes: usize,
-    /// Whether the owner has run out of space that was reserved.
+    /// Whether the driver has reported that a write failed even though its space was reserved.
     lacks_reserved_space: bool,
-    /// The time since which the disk has no room for the log.
+    /// The time at which the disk ran out of space for the log, or `None` if it has space.
     full_since: Option<Instant>,
-    /// A write by which the disk's delay is measured, and when it was made. Once it is durable, the latest one takes
-    /// its place.
+    /// The current disk latency measurement: the write that is being timed, and the start time. Once that write is
+    /// durable, the measurement moves on to the latest write.
     measured: (WriteSeq, Instant),
-    /// The time since which the disk is full or lagging.
+    /// The time at which the disk became full or started lagging, or `None` if it is healthy.
     unhealthy_since: Option<Instant>,
-    /// The operator's `raft/peers.json` is still on the disk.
+    /// Whether the operator's `raft/peers.json` is still on disk.
     peers_recovery_pending: bool,
     marker: LogMarker,
 }
@@ -58,7 +60,7 @@ impl Storage {
         }
     }
 
-    /// Returns the last write that was made.
+    /// Returns the sequence number of the last submitted write.
     pub(super) fn last_seq(&self) -> WriteSeq {
         self.writer.last_seq()
     }
@@ -72,12 +74,13 @@ impl Storage {
         self.writer.handle_reserved(now, file, size, granted);
     }
 
-    /// Handles the owner's report that even reserved space has run out, or that there is space again.
+    /// Handles a report from the driver about disk space. Either the reserved space has run out, or space is available
+    /// again.
     pub(super) const fn handle_disk_space(&mut self, is_available: bool) {
         self.lacks_reserved_space = !is_available;
     }
 
-    /// Claims room for entries of this size in this batch's write. Returns false if there is none.
+    /// Claims `size` bytes of disk space for this batch's write. Returns `false` if there is not enough space.
     pub(super) fn take_room(&mut self, size: usize) -> bool {
         let has_room = !self.lacks_reserved_space && self.writer.has_room(self.batch_bytes + size);
         if has_room {
@@ -86,8 +89,8 @@ impl Storage {
         has_room
     }
 
-    /// Ends the batch, and writes the `entries` and the state that raft reports as unstable, if any. All writes up to
-    /// `persisted` are durable.
+    /// Ends the batch and writes `entries` together with raft's unstable state, if there is any. `persisted` is the
+    /// last durable write.
     pub(super) fn write(
         &mut self,
         cx: &mut Context,
@@ -96,7 +99,8 @@ impl Storage {
         entries: &[Entry],
     ) {
         self.batch_bytes = 0;
-        // A batch without a write must report this too, or a writer that has run out of space never reserves more.
+        // Notify the writer even if this batch writes nothing. Otherwise a writer that has run out of space would never
+        // reserve more.
         self.writer.handle_persisted(persisted);
         let Some(unstable) = unstable else { return };
         let seq = self.last_seq().next();
@@ -106,7 +110,7 @@ impl Storage {
         cx.output(Output::Persist(write));
     }
 
-    /// Reserves disk space ahead of need, and tells when there is none.
+    /// Reserves disk space in advance, and emits a notice when the disk becomes full or has space again.
     pub(super) fn reserve(&mut self, cx: &mut Context) {
         if let Some((file, size)) = self.writer.poll_reserve(cx.now) {
             cx.output(Output::Reserve { file, size });
@@ -124,13 +128,16 @@ impl Storage {
         }
     }
 
-    /// Returns whether the disk is full, hangs, or is too slow for what is written. Followers hide that from clients as
-    /// long as they are quicker, and meanwhile the leader's memory fills up with what is not durable.
+    /// Returns whether the disk is full, stalled, or too slow for the write rate.
+    ///
+    /// If the followers are faster, clients do not notice that the leader's disk is slow. However, the leader's memory
+    /// fills with entries that are not yet durable.
     pub(super) fn assess_disk(&mut self, cx: &Context, raft: &RaftView<'_>) -> bool {
         if raft.persisted_seq >= self.measured.0 {
             self.measured = (self.writer.last_seq(), cx.now);
         }
-        // Under much load all disks lag. This one is slower than the others if a majority does without it.
+        // All disks lag under heavy load. A leader's disk counts as slow only if entries are committed before the
+        // leader has stored them.
         let keeps_up = raft.is_leader() && raft.durable >= raft.commit;
         let lags = !keeps_up && cx.now.since(self.measured.1) >= cx.config.raft.election_timeout;
         let is_unhealthy = self.is_full() || lags;
@@ -138,33 +145,35 @@ impl Storage {
         is_unhealthy
     }
 
-    /// Returns whether the disk has been full or lagging for so long that another server should lead.
+    /// Returns whether the disk has been full or lagging for so long that another server should take over as leader.
     pub(super) fn stays_unhealthy(&self, cx: &Context) -> bool {
         self.unhealthy_since.is_some_and(|since| cx.now.since(since) >= cx.config.raft.election_timeout)
     }
 
-    /// Returns whether the disk has no room for the log.
+    /// Returns whether the disk has no space for the log.
     pub(super) const fn is_full(&self) -> bool {
         self.full_since.is_some()
     }
 
-    /// Keeps how far the log reaches, apart from the log, so that a restart notices if its end is missing.
+    /// Updates the log mark, a separate file that records the end of the log. Recovery uses the mark to detect a
+    /// truncated log.
     pub(super) fn mark_log(&mut self, cx: &mut Context, raft: &RaftView<'_>) {
         let extent = self.writer.poll_extent(raft.persisted_seq);
         self.marker.poll(cx, extent, raft.members.servers.len() > 1);
     }
 
-    /// Handles the end of a write of the log's mark, for which there may have been no room.
+    /// Handles the result of writing the log mark, which can fail if the disk is full.
     pub(super) fn handle_log_marked(&mut self, cx: &Context, outcome: JobOutcome) {
         self.marker.handle_written(cx.now, outcome);
     }
 
-    /// Returns whether a restart would notice that the log lacks this write.
+    /// Returns whether the log mark covers the write `seq`, so that recovery would detect the loss of that write.
     pub(super) fn has_marked(&self, seq: WriteSeq) -> bool {
         self.marker.covers(seq)
     }
 
-    /// Completes a file task of a snapshot. Returns the leader's snapshot once all of it is durable.
+    /// Handles a completed file task for a snapshot. Returns the snapshot if it came from the leader and is now fully
+    /// durable.
     pub(super) fn handle_snapshot_task(
         &mut self,
         cx: &mut Context,
@@ -180,22 +189,23 @@ impl Storage {
         self.snapshots.handle_installed(cx, &mut self.writer, receipt);
     }
 
-    /// Records the version of the protocol that a reader of the log needs from here on.
+    /// Records that later log entries require the given protocol version.
     pub(super) fn require(&mut self, protocol: Protocol) {
         self.writer.raise(protocol);
     }
 
-    /// Hands obsolete stores to the owner, which drops them in the background. Call it after publishing, as the last
-    /// view may hold them.
+    /// Passes obsolete stores to the driver, which drops them in the background. Call this method after publishing a
+    /// view, because the previous view may still reference these stores.
     pub(super) fn discard_obsolete_stores(&mut self, cx: &mut Context) {
         for store in self.snapshots.take_obsolete_stores() {
             cx.output(Output::Discard(Box::new(store)));
         }
     }
 
-    /// Deletes `raft/peers.json` once the members that the operator named there are committed.
+    /// Deletes `raft/peers.json` once the configuration from that file is committed.
     pub(super) fn maybe_delete_peers_file(&mut self, cx: &mut Context, are_committed: bool) {
-        // Without the file, a log that had lost its end would be refused by its former mark.
+        // Wait until a new log mark is on disk. If `peers.json` were deleted earlier, recovery would check the
+        // truncated log against the old mark and reject the log.
         if self.peers_recovery_pending && are_committed && self.marker.is_on_disk() {
             self.peers_recovery_pending = false;
             snapshots::change(cx, SnapshotTask::Cleanup, vec![FileOp::Remove { file: PEERS.to_owned() }]);

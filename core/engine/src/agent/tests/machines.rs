@@ -1,4 +1,4 @@
-//! Each machine, driven without an agent, raft or another machine.
+//! Tests that drive each of the agent's state machines in isolation, without an `Agent` or raft.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::rng::Rng;
 use crate::state::store::Store;
 use crate::time::{Duration, Instant};
 
-/// Returns the context of the first of two servers, and both as raft's members.
+/// Returns a context and a raft configuration for a cluster of two servers. The context belongs to the first server.
 fn server() -> (Context, Arc<Configuration>) {
     let servers = [1, 2].map(|n| (PeerId::numbered(n), format!("10.0.0.{n}:8300").parse().unwrap()));
     let config = Config::new(servers[0].0, "n1", servers[0].1);

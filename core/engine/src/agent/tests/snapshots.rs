@@ -1,4 +1,4 @@
-//! Snapshots on a disk that has no room, and from leaders that fall silent or tell nonsense.
+//! Tests of snapshots with full disks, unresponsive peers and invalid data.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,7 +17,7 @@ use crate::state::snapshot::{self, Decoder, Encoder};
 use crate::state::store::{self, Command, Store};
 use crate::time::{Duration, Instant};
 
-/// A server whose log is durable at once, and whose jobs are done when the test says so.
+/// A test server. Its log writes complete immediately, but its file tasks complete only when the test finishes them.
 struct Server {
     agent: Agent,
     now: Instant,
@@ -46,7 +46,7 @@ impl Server {
             while let Some(output) = self.agent.poll_output() {
                 match output {
                     Output::Persist(write) => inputs.push(Input::Persisted(write.seq)),
-                    // The mark of the log is nothing that the tests are about.
+                    // Complete writes of the log mark immediately, because these tests do not examine it.
                     Output::Job(job) if job.ops.iter().all(|op| op.file().starts_with("agent/log")) => {
                         inputs.push(Input::JobDone { id: job.id, outcome: JobOutcome::Done });
                     }
@@ -60,11 +60,11 @@ impl Server {
         }
     }
 
-    fn hear(&mut self, term: u64, kind: MessageKind) {
-        self.hear_from(2, term, kind);
+    fn receive(&mut self, term: u64, kind: MessageKind) {
+        self.receive_from(2, term, kind);
     }
 
-    fn hear_from(&mut self, from: u64, term: u64, kind: MessageKind) {
+    fn receive_from(&mut self, from: u64, term: u64, kind: MessageKind) {
         let body = Body::Raft(Message { term: Term(term), kind });
         let (from, to) = (PeerId::numbered(from), PeerId::numbered(1));
         let address = self.agent.raft().address(from).unwrap();
@@ -79,16 +79,16 @@ impl Server {
         }));
     }
 
-    fn hear_pieces(&mut self, at: Position, pieces: &[Bytes]) {
-        self.hear_some(2, at, pieces, pieces.len());
+    fn receive_chunks(&mut self, at: Position, pieces: &[Bytes]) {
+        self.receive_first_chunks(2, at, pieces, pieces.len());
     }
 
-    /// The first pieces come, in this term.
-    fn hear_some(&mut self, term: u64, at: Position, pieces: &[Bytes], count: usize) {
+    /// Delivers the first `count` chunks in the given term.
+    fn receive_first_chunks(&mut self, term: u64, at: Position, pieces: &[Bytes], count: usize) {
         for (number, bytes) in (0..).zip(&pieces[..count]) {
             let last = usize::try_from(number).unwrap() + 1 == pieces.len();
             let piece = Piece { transfer: at.index.0, snapshot: at, number, last, bytes: bytes.clone() };
-            self.hear(term, MessageKind::Piece(piece));
+            self.receive(term, MessageKind::Piece(piece));
         }
     }
 
@@ -102,7 +102,8 @@ impl Server {
         self.input(Input::Call { id: crate::id::CallId(key), call: crate::api::Call::new(request) });
     }
 
-    /// The next job is done, or finds no room. Whatever has the name of a snapshot then is one.
+    /// Completes the next job with `outcome`. Then asserts that every file with a final snapshot name contains a valid
+    /// snapshot.
     fn finish_job(&mut self, outcome: JobOutcome) {
         let job = self.jobs.pop_front().expect("there is a job");
         if outcome == JobOutcome::Done {
@@ -140,18 +141,19 @@ impl Server {
         }
     }
 
-    /// Is elected, and goes on for so long with the answers of the second server alone.
+    /// Elects this server if necessary, and then runs it for `seconds`. Only the second server replies during that
+    /// time.
     fn lead(&mut self, seconds: u64) {
         if !self.agent.raft().is_leader() {
-            self.now = super::next_but_pool(&self.agent).unwrap();
+            self.now = super::next_timeout_without_gossip(&self.agent).unwrap();
             self.input(Input::Timeout);
-            self.hear(2, MessageKind::PreVoteReply { granted: true });
-            self.hear(2, MessageKind::VoteReply { granted: true });
+            self.receive(2, MessageKind::PreVoteReply { granted: true });
+            self.receive(2, MessageKind::VoteReply { granted: true });
         }
         for _ in 0..seconds * 10 {
             self.now = self.now + Duration::from_millis(100);
             let matched = self.agent.raft().log().last().index;
-            self.hear(2, MessageKind::Appended { matched });
+            self.receive(2, MessageKind::Appended { matched });
             self.finish_all_jobs();
         }
         assert!(self.agent.raft().is_leader());
@@ -165,8 +167,8 @@ impl Server {
         self.files.keys().filter_map(|name| snapshot::position_of(name)).collect()
     }
 
-    /// Writes until a snapshot is due. Gives the last key.
-    fn begin_cut(&mut self, mut key: u64) -> u64 {
+    /// Writes keys until a snapshot starts. Returns the last key.
+    fn write_until_snapshot(&mut self, mut key: u64) -> u64 {
         while !self.is_writing(snapshot::UNFINISHED) {
             key += 1;
             assert!(key < 1000, "no snapshot is cut");
@@ -180,7 +182,7 @@ fn position(index: u64) -> Position {
     Position { index: Index(index), term: Term(1) }
 }
 
-/// The pieces of a snapshot of another server at this place of its log.
+/// Returns the chunks of another server's snapshot at the position `at`.
 fn pieces(at: Position) -> Vec<Bytes> {
     let mut store = Store::default();
     for index in 2..=at.index.0 {
@@ -198,33 +200,33 @@ fn put(index: u64) -> Command {
 
 fn follower() -> Server {
     let mut server = Server::of(3);
-    server.hear(2, heartbeat());
+    server.receive(2, heartbeat());
     server
 }
 
 #[test]
-fn a_received_snapshot_gets_its_name_only_when_all_of_it_is_on_the_disk() {
+fn received_snapshot_is_renamed_only_when_fully_on_disk() {
     let (at, mut server) = (position(20), follower());
     let pieces = pieces(at);
-    server.hear_pieces(at, &pieces);
+    server.receive_chunks(at, &pieces);
     for _ in 0..pieces.len() - 2 {
         server.finish_job(JobOutcome::Done);
     }
     server.finish_job(JobOutcome::NoRoom);
-    // The last piece is small: it finds room where the one before did not.
+    // The last chunk is small, so it fits even though the previous chunk did not.
     server.finish_all_jobs();
     assert_eq!((server.snapshots(), server.agent.store().index()), (vec![], Index(0)));
     assert_eq!(server.files.len(), 0, "what is of no use is removed");
-    // Then there is room again.
+    // The disk has space again.
     server.now = server.now + Duration::from_secs(6);
-    server.hear(2, heartbeat());
-    server.hear_pieces(at, &pieces);
+    server.receive(2, heartbeat());
+    server.receive_chunks(at, &pieces);
     server.finish_all_jobs();
     assert_eq!((server.snapshots(), server.agent.store().index()), (vec![at], Index(20)));
 }
 
 #[test]
-fn early_pieces_are_kept_until_their_turn() {
+fn out_of_order_chunks_are_buffered() {
     let (at, mut server) = (position(20), follower());
     let pieces = pieces(at);
     let mut order: Vec<usize> = (0..pieces.len()).collect();
@@ -232,34 +234,35 @@ fn early_pieces_are_kept_until_their_turn() {
     for index in order {
         let (number, last) = (u32::try_from(index).unwrap(), index + 1 == pieces.len());
         let piece = Piece { transfer: at.index.0, snapshot: at, number, last, bytes: pieces[index].clone() };
-        server.hear(2, MessageKind::Piece(piece));
+        server.receive(2, MessageKind::Piece(piece));
     }
     server.finish_all_jobs();
     assert_eq!((server.snapshots(), server.agent.store().index()), (vec![at], Index(20)));
 }
 
 #[test]
-fn snapshot_other_than_announced_stays_a_draft() {
+fn snapshot_that_differs_from_its_announcement_is_not_installed() {
     let (at, mut server) = (position(20), follower());
-    let stranger: Vec<Bytes> = store::image::Encoder::new("no meta".into(), Store::default(), 100).collect();
-    for pieces in [pieces(position(19)), stranger] {
-        server.hear_pieces(at, &pieces);
+    let foreign: Vec<Bytes> = store::image::Encoder::new("no meta".into(), Store::default(), 100).collect();
+    for pieces in [pieces(position(19)), foreign] {
+        server.receive_chunks(at, &pieces);
         server.finish_all_jobs();
         assert_eq!((server.snapshots(), server.agent.store().index()), (vec![], Index(0)));
         server.now = server.now + Duration::from_secs(6);
-        server.hear(2, heartbeat());
+        server.receive(2, heartbeat());
     }
-    server.hear_pieces(at, &pieces(at));
+    server.receive_chunks(at, &pieces(at));
     server.finish_all_jobs();
     assert_eq!(server.snapshots(), [at]);
 }
 
-/// A leader that was told of the last piece sends nothing more; and what tells it of the rest may get lost.
+/// The last chunk must stay unacknowledged. Otherwise the leader would stop sending, and would never learn of the
+/// installation if the confirmation were lost.
 #[test]
-fn a_leader_that_does_not_hear_of_the_installation_asks_again() {
+fn lost_installation_reply_is_repeated_when_chunks_are_resent() {
     let (at, mut server) = (position(20), follower());
     let pieces = pieces(at);
-    server.hear_pieces(at, &pieces);
+    server.receive_chunks(at, &pieces);
     server.finish_all_jobs();
     let all = u32::try_from(pieces.len()).unwrap();
     let acknowledged = server.sent.iter().filter_map(|kind| match kind {
@@ -268,51 +271,51 @@ fn a_leader_that_does_not_hear_of_the_installation_asks_again() {
     });
     assert_eq!(acknowledged.max(), Some(all - 1));
     server.sent.clear();
-    server.hear_pieces(at, &pieces);
+    server.receive_chunks(at, &pieces);
     assert_eq!(server.sent.last(), Some(&MessageKind::Appended { matched: Index(20) }));
     assert!(server.jobs.is_empty());
 }
 
 #[test]
-fn a_file_of_an_attempt_that_was_given_up_is_removed() {
+fn file_of_an_abandoned_transfer_is_removed() {
     let (at, mut server) = (position(20), follower());
     let pieces = pieces(at);
-    server.hear_pieces(at, &pieces);
+    server.receive_chunks(at, &pieces);
     for _ in 0..pieces.len() {
         server.finish_job(JobOutcome::Done);
     }
     assert!(server.jobs[0].ops.iter().any(|op| matches!(op, FileOp::Rename { .. })), "{:?}", server.jobs);
-    // Another leader sends the same one while the first copy gets its name.
+    // A leader in a new term sends the same snapshot while the first copy is being renamed.
     let body = MessageKind::Heartbeat { commit: Index(0), round: crate::id::Round(1) };
-    server.hear(3, body);
-    server.hear_some(3, at, &pieces, pieces.len());
+    server.receive(3, body);
+    server.receive_first_chunks(3, at, &pieces, pieces.len());
     server.finish_all_jobs();
     assert_eq!((server.snapshots(), server.agent.store().index()), (vec![at], Index(20)));
 }
 
 #[test]
-fn a_transfer_that_is_not_needed_any_more_does_not_stop_our_own_snapshots() {
+fn obsolete_transfer_does_not_block_local_snapshots() {
     let mut server = follower();
-    server.hear_some(2, position(20), &pieces(position(20)), 1);
+    server.receive_first_chunks(2, position(20), &pieces(position(20)), 1);
     assert!(server.is_writing(snapshot::RECEIVED));
-    // What was on its way for long brings all of it, and more.
+    // A delayed append delivers all entries that the snapshot covers, and more.
     let entries = (2..=40).map(|index| Entry {
         index: Index(index),
         term: Term(1),
         payload: Payload::Command(wire::encode(&put(index)).into()),
     });
     let prev = Position { index: Index(1), term: Term(1) };
-    server.hear(2, MessageKind::Append { prev, entries: entries.collect(), commit: Index(40) });
+    server.receive(2, MessageKind::Append { prev, entries: entries.collect(), commit: Index(40) });
     server.finish_all_jobs();
     assert_eq!(server.snapshots(), [position(40)]);
 }
 
 #[test]
-fn our_own_snapshot_gets_its_name_only_when_all_of_it_is_on_the_disk_and_is_tried_again() {
+fn local_snapshot_is_renamed_only_when_fully_on_disk_and_is_retried() {
     let mut server = Server::of(1);
-    let key = server.begin_cut(0);
+    let key = server.write_until_snapshot(0);
     while !server.jobs.is_empty() {
-        // One finds no room; the last one, which is small, does.
+        // One chunk fails for lack of space, but the small last chunk succeeds.
         let outcome = if server.jobs.len() == 2 && server.jobs[1].ops.iter().any(is_small) {
             JobOutcome::NoRoom
         } else {
@@ -344,16 +347,16 @@ fn transfer_to_a_silent_follower_is_dropped() {
     assert!(server.agent.raft().log().base().index > Index(1), "the log is cut off");
     let rejected = |server: &mut Server| {
         let prev = server.agent.raft().log().last().index;
-        server.hear_from(3, 2, MessageKind::Rejected { prev, hint: Position::START });
+        server.receive_from(3, 2, MessageKind::Rejected { prev, hint: Position::START });
     };
     let answer_heartbeat = |server: &mut Server| {
         let round = server.sent.iter().rev().find_map(|sent| match sent {
             MessageKind::Heartbeat { round, .. } => Some(*round),
             _ => None,
         });
-        server.hear_from(3, 2, MessageKind::HeartbeatReply { round: round.unwrap(), hampered: false });
+        server.receive_from(3, 2, MessageKind::HeartbeatReply { round: round.unwrap(), hampered: false });
     };
-    // The leader sends nothing again until a later heartbeat is answered.
+    // The leader resends nothing until the follower answers a later heartbeat.
     for _ in 0..2 {
         answer_heartbeat(&mut server);
         rejected(&mut server);
@@ -364,18 +367,19 @@ fn transfer_to_a_silent_follower_is_dropped() {
     assert_eq!(server.agent.storage.snapshots.sending(), 1);
     server.lead(3);
     assert_eq!(server.agent.storage.snapshots.sending(), 0);
-    // It is back.
+    // The follower is reachable again.
     answer_heartbeat(&mut server);
     assert_eq!(server.agent.storage.snapshots.sending(), 1);
 }
 
-/// What is committed in a batch, but not applied yet, may have named other members.
+/// A snapshot must not be taken while committed entries are still unapplied, because those entries may contain a
+/// different raft configuration.
 #[test]
-fn a_copy_that_is_asked_for_while_members_change_names_them() {
+fn snapshot_saved_during_a_membership_change_has_the_new_members() {
     let mut server = Server::of(3);
     let read = crate::api::ReadOptions { consistency: crate::api::Consistency::Stale, ..Default::default() };
     let save = crate::api::Call::new(crate::api::snapshot::Request::Save { read });
-    server.hear(2, heartbeat());
+    server.receive(2, heartbeat());
     let body = Body::Raft(Message {
         term: Term(2),
         kind: MessageKind::Heartbeat { commit: Index(1), round: crate::id::Round(2) },

@@ -1,4 +1,4 @@
-//! Those who wait for a service sleep while others are written.
+//! Tests of blocking queries: which writes wake them, and how expensive queries are scheduled.
 
 use super::Lone;
 use crate::api::catalog::{Check, Filter, Node, Registration, Request as Catalog, Service};
@@ -36,7 +36,7 @@ fn done(lone: &mut Lone, request: impl Into<crate::api::Request>) {
 }
 
 #[test]
-fn a_query_for_a_service_sleeps_until_its_own_check_turns() {
+fn service_query_blocks_until_its_own_check_changes() {
     let mut lone = Lone::new();
     done(&mut lone, register("a", "web", health::PASSING));
     let first = lone.call(health_of("web", Index(0), None));
@@ -85,13 +85,13 @@ fn coordinates_are_batched_and_sort_by_distance() {
 }
 
 #[test]
-fn a_registration_has_a_limit() {
+fn registration_size_is_limited() {
     let mut lone = Lone::new();
     let id = lone.call(register("a", &"x".repeat(512 << 10), health::PASSING));
     assert_eq!(lone.reply(id), Some(Err(Error::RegistrationTooLarge { limit: 512 << 10 })));
 }
 
-/// Many who wait for much must not keep the agent from all else.
+/// Many blocking queries with large results must not starve the agent's other work.
 #[test]
 fn long_reads_are_evaluated_one_per_batch() {
     let mut lone = Lone::new();
@@ -120,7 +120,7 @@ fn put(key: String) -> kv::Request {
 }
 
 #[test]
-fn clients_that_wait_for_one_long_list_share_its_answer_while_it_holds() {
+fn queries_for_the_same_large_list_share_a_result_until_it_changes() {
     let mut lone = Lone::new();
     let put = |lone: &mut Lone, key: String| {
         let mode = kv::PutMode::Set;
@@ -134,7 +134,7 @@ fn clients_that_wait_for_one_long_list_share_its_answer_while_it_holds() {
     let waiting = [keys(), keys(), keys(), keys(), list(), list()].map(|request| lone.call(request));
     lone.wait_until(lone.now);
     assert!(lone.replies.is_empty(), "there is no news");
-    // Their turns come one after the other, and what is written between them counts for the rest.
+    // The queries are evaluated one per batch, so later queries see the writes made in between.
     let written = [put(&mut lone, "a/new".to_owned()), put(&mut lone, "a/newer".to_owned())];
     lone.wait_until(lone.now);
     let found = waiting.map(|id| match lone.reply(id) {

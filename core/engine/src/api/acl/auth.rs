@@ -21,15 +21,17 @@ pub struct AuthMethod {
     pub name: String,
     /// The type of credential. Only `jwt` is supported.
     pub kind: String,
-    /// A name for people.
+    /// A human-readable name.
     pub display_name: String,
-    /// A text for people.
+    /// A human-readable description.
     pub description: String,
-    /// The lifetime of the tokens that logins create. Zero means that they do not expire.
+    /// The lifetime of the tokens that this method creates at login. Zero means that the tokens do not expire.
     pub max_token_ttl: Duration,
-    /// `global` if those tokens are valid in all datacenters; `local` or empty if only in this one.
+    /// The scope of the tokens that this method creates. `global` means all datacenters. `local` or an empty string
+    /// means this datacenter only.
     pub token_locality: String,
-    /// The keys and claims, as a JSON object. It is stored as text, so that clients read back what they wrote.
+    /// The configuration of keys and claims, as a JSON object. It is stored as text, so that clients read back exactly
+    /// what they wrote.
     pub config: String,
     /// The index at which the method was created, set by the store.
     pub create_index: Index,
@@ -47,7 +49,7 @@ impl AuthMethod {
     /// Checks that Lictor can use the method.
     ///
     /// # Errors
-    /// Returns the problem with the name, the type, the locality or the configuration.
+    /// Returns a description of the problem if the name, type, locality or configuration is invalid.
     pub fn check(&self) -> Result<(), String> {
         self.jwt_config().map(drop)
     }
@@ -73,23 +75,24 @@ impl AuthMethod {
     }
 }
 
-/// A rule that grants an identity, a role or a policy to the logins whose claims it selects.
+/// A binding rule. If the claims of a login match the rule's selector, the rule grants the login an identity, a role or
+/// a policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct BindingRule {
     /// The ID, which the leader generates. A request with the nil ID creates a rule.
     pub id: Uuid,
-    /// A text for people.
+    /// A human-readable description.
     pub description: String,
     /// The name of the auth method. It cannot change.
     pub auth_method: String,
     /// A filter expression over `value.NAME` and `list.NAME`. An empty selector matches every login.
     pub selector: String,
-    /// `service`, `node`, `role`, `policy` or `templated-policy`.
+    /// The type of the granted object: `service`, `node`, `role`, `policy` or `templated-policy`.
     pub bind_type: String,
-    /// The name of the granted object, which may contain `${value.NAME}`.
+    /// The name of the granted object. The name may contain `${value.NAME}`.
     pub bind_name: String,
-    /// The `Name` variable of a templated policy, which may contain `${value.NAME}`.
+    /// The value of the `Name` variable of a templated policy. The value may contain `${value.NAME}`.
     pub bind_vars_name: String,
     /// The index at which the rule was created, set by the store.
     pub create_index: Index,
@@ -103,14 +106,14 @@ pub struct BindingRule {
 pub struct Login {
     /// The name of the auth method.
     pub auth_method: String,
-    /// The JWT. It never enters the log.
+    /// The JWT. It is never written to the raft log.
     pub bearer_token: String,
     /// Values to record in the token's description.
     pub meta: BTreeMap<String, String>,
 }
 
 impl Login {
-    /// Returns a login without metadata.
+    /// Creates a login request without metadata.
     #[must_use]
     pub fn new(auth_method: impl Into<String>, bearer_token: impl Into<String>) -> Self {
         Self { auth_method: auth_method.into(), bearer_token: bearer_token.into(), meta: BTreeMap::new() }
@@ -124,21 +127,23 @@ impl fmt::Debug for Login {
     }
 }
 
-/// A write that concerns auth methods. Deleting a method or rule that does not exist is not an error.
+/// A login, a logout, or a change to an auth method or binding rule. Deleting a nonexistent method or rule is not an
+/// error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum AuthChange {
-    /// Creates or replaces an auth method. The leader first fetches the method's keys, if it names a URL.
+    /// Creates or replaces an auth method. If the method specifies a key URL, the leader first fetches the keys.
     SetMethod(AuthMethod),
     /// Deletes the auth method with this name, its binding rules and its tokens.
     DeleteMethod(String),
     /// Replaces a binding rule, or creates one if the ID is nil.
     SetRule(BindingRule),
-    /// Deletes a binding rule. Existing tokens keep what the rule granted.
+    /// Deletes a binding rule. Existing tokens keep the permissions that the rule granted them.
     DeleteRule(Uuid),
     /// Creates a token for the holder of a JWT. The call needs no token.
     Login(Login),
-    /// Deletes the token with this secret, if a login created it. An empty secret stands for the caller's token.
+    /// Deletes the token with this secret, if the token was created by a login. An empty secret selects the caller's
+    /// token.
     Logout(String),
 }
 

@@ -1,4 +1,4 @@
-//! The `Config` object of an auth method of type `jwt`.
+//! Parses and validates the `Config` object of an auth method of type `jwt`.
 
 use std::collections::BTreeMap;
 
@@ -29,19 +29,20 @@ const KEYS: [&str; 13] = [
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct KeyUrl {
     pub(crate) url: String,
-    /// The certificate authorities in PEM. If empty, the system's authorities are used.
+    /// The trusted CA certificates in PEM format. If it is empty, the system's CAs are used.
     pub(crate) ca_pem: String,
-    /// Whether the URL is that of an OIDC provider, whose discovery document names the key set.
+    /// Whether the URL points to an OIDC provider. If so, the provider's discovery document contains the URL of the key
+    /// set.
     pub(crate) is_discovery: bool,
 }
 
 impl KeyUrl {
-    /// Returns the key of `Config` that holds the URL.
+    /// Returns the name of the `Config` field that holds the URL.
     pub(crate) const fn key(&self) -> &'static str {
         if self.is_discovery { "OIDCDiscoveryURL" } else { "JWKSURL" }
     }
 
-    /// Returns the key of `Config` that holds the certificate authorities.
+    /// Returns the name of the `Config` field that holds the CA certificates.
     pub(crate) const fn ca_key(&self) -> &'static str {
         if self.is_discovery { "OIDCDiscoveryCACert" } else { "JWKSCACert" }
     }
@@ -61,11 +62,11 @@ pub(crate) struct JwtConfig {
     pub(crate) algorithms: Vec<Algorithm>,
     issuer: String,
     audiences: Vec<String>,
-    /// The names of values, by claim.
+    /// The `ClaimMappings`, which map each claim to the name of a value.
     values: BTreeMap<String, String>,
-    /// The names of lists, by claim.
+    /// The `ListClaimMappings`, which map each claim to the name of a list.
     lists: BTreeMap<String, String>,
-    /// The leeways in nanoseconds, as [`Expectations`] takes them.
+    /// The leeway for a JWT's expiration time, in nanoseconds. [`Expectations`] uses this unit for all three leeways.
     expiration_leeway: i64,
     not_before_leeway: i64,
     clock_skew_leeway: i64,
@@ -94,7 +95,8 @@ impl JwtConfig {
         self.values.values().any(|mapped| mapped == name)
     }
 
-    /// Validates the claims of a verified JWT, and maps them. `discovered` is the issuer in the discovery document.
+    /// Validates the claims of a JWT whose signature has been verified, and maps them to an identity. `discovered` is
+    /// the issuer from the discovery document.
     pub(crate) fn identity(
         &self,
         claims: &Claims,
@@ -116,7 +118,7 @@ impl JwtConfig {
     }
 }
 
-/// The values of a `Config` by their canonical keys.
+/// The fields of a `Config` object, keyed by their canonical names.
 struct Object(BTreeMap<&'static str, Value>);
 
 impl Object {

@@ -1,7 +1,9 @@
-//! Access control tokens (`http-api.txt`, "ACL"), policies and roles.
+//! Operations on ACL tokens, policies and roles (see "ACL" in `http-api.txt`).
 //!
-//! There is one table of tokens, and two ways to it. Requests of Consul 0.7 name a token by its secret and give it rules of its own.
-//! [`Change`] and [`Query`] name it by its accessor, and give it policies, roles and identities. The former see those as one text of rules.
+//! Two APIs operate on the same table of tokens. The legacy API of Consul 0.7 identifies a token by its secret, and
+//! stores rules directly in the token. The newer API ([`Change`] and [`Query`]) identifies a token by its accessor, and
+//! links the token to policies, roles and identities. The legacy API shows the rules from all of those links as one
+//! combined text.
 
 mod auth;
 mod jwt_config;
@@ -31,7 +33,7 @@ use crate::id::Index;
 pub use crate::rules::acl::Syntax;
 use crate::time::Duration;
 
-/// The ID of the token that applies to calls without one.
+/// The ID of the anonymous token, which applies to calls without a token.
 pub const ANONYMOUS: &str = "anonymous";
 
 /// Returns whether `id` names one of Consul's built-in policies. No token may have such an ID.
@@ -45,24 +47,26 @@ pub fn is_built_in(id: &str) -> bool {
 pub struct Token {
     /// The secret that identifies the token.
     pub id: String,
-    /// A name for people; need not be unique.
+    /// A human-readable name, which need not be unique.
     pub name: String,
-    /// Whether the rules limit the token.
+    /// Whether the token is a client token or a management token.
     pub kind: Kind,
-    /// The rules as they were written. If empty, the default policy decides everything.
+    /// The source text of the rules. If it is empty, the default policy decides every request.
     pub rules: String,
     /// The index at which the token was created, set by the store.
     pub create_index: Index,
     /// The index at which the token last changed, set by the store.
     pub modify_index: Index,
-    /// The version of the rules.
+    /// The syntax version of `rules`.
     pub syntax: Syntax,
-    /// What tokens have had since Consul 1.4; `None` if it was written without.
+    /// The fields that Consul added in release 1.4, or `None` if the token was written without them.
     pub details: Option<Box<TokenDetails>>,
 }
 
 impl Token {
-    /// Returns the ID that is no secret. A token that was written without one has it from its create index, which gives nothing away.
+    /// Returns the token's accessor, which is its non-secret ID. If the token was written without an accessor, the
+    /// accessor is derived from the token's create index. A derived accessor therefore reveals nothing about the
+    /// secret.
     #[must_use]
     pub fn accessor(&self) -> Uuid {
         match &self.details {
@@ -72,7 +76,7 @@ impl Token {
         }
     }
 
-    /// Returns the time of day at which the token expires.
+    /// Returns the wall-clock time at which the token expires, if it does.
     #[must_use]
     pub fn expires(&self) -> Option<Duration> {
         self.details.as_ref()?.expires
@@ -90,7 +94,7 @@ impl Token {
         self.details.as_ref().is_some_and(|details| details.stored_locally)
     }
 
-    /// Returns the token's name in logs: its description and the beginning of its accessor.
+    /// Returns a label for logs, which consists of the token's description and the start of its accessor.
     #[must_use]
     pub fn label(&self) -> String {
         let name: String = self.name.chars().take(64).collect();
@@ -98,7 +102,7 @@ impl Token {
         if name.is_empty() { format!("{accessor:08x} (no description)") } else { format!("{name:?} ({accessor:08x})") }
     }
 
-    /// Returns a hash of what the token allows. Agents of different builds may differ in it.
+    /// Returns a hash of the token's permissions. The hash may differ between builds.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
@@ -113,15 +117,15 @@ impl Token {
 /// The type of a token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Kind {
-    /// A token that its rules limit.
+    /// A token that is limited by its rules.
     #[default]
     Client,
-    /// A token that may do everything.
+    /// A token with all permissions.
     Management,
 }
 
 impl Kind {
-    /// Parses the name of a token type; returns `None` for an unknown one.
+    /// Parses the name of a token type. Returns `None` for an unknown name.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         match name {
@@ -141,14 +145,14 @@ impl fmt::Display for Kind {
     }
 }
 
-/// The definition of a token as the client gave it, not yet validated.
+/// An unvalidated token definition from a client.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewToken {
-    /// The secret; if empty, one is generated.
+    /// The secret. If it is empty, a secret is generated.
     pub id: String,
-    /// A name for people.
+    /// A human-readable name.
     pub name: String,
-    /// `client` or `management`.
+    /// The token type: `client` or `management`.
     pub kind: String,
     /// The rules in HCL or JSON.
     pub rules: String,
@@ -159,12 +163,12 @@ pub struct NewToken {
 pub enum Request {
     /// Creates a token, or replaces the name, type and rules of an existing one.
     Set(NewToken),
-    /// Creates a token with a generated ID and the name, type and rules of an existing one.
+    /// Creates a copy of an existing token. The copy has the same name, type and rules, but a generated ID.
     Clone {
         /// The token to copy.
         id: String,
     },
-    /// Destroys a token. A token that does not exist is no error.
+    /// Destroys a token. Destroying a nonexistent token is not an error.
     Destroy {
         /// The token's ID.
         id: String,
@@ -173,81 +177,83 @@ pub enum Request {
     Info {
         /// The token's ID.
         id: String,
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
-    /// Reads one token, unless the asking agent knows it as it is.
+    /// Reads one token, unless the requesting agent's cached copy is still current.
     Resolve {
         /// The token's ID.
         id: String,
-        /// The [`Token::fingerprint`] that is known.
+        /// The [`Token::fingerprint`] of the cached copy, if there is one.
         known: Option<u64>,
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
     /// Lists all tokens.
     List {
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
-    /// Checks that the caller's token grants a permission that no other request stands for.
+    /// Checks that the caller's token grants a permission. This request authorizes actions that have no request type in
+    /// the engine.
     Permit(Permission),
-    /// Reads how far a datacenter has copied the tokens of the one that keeps them.
+    /// Reads the status of token replication from the primary ACL datacenter.
     Replication,
     /// Changes a token, a policy or a role.
     Change(Box<Change>),
     /// Reads tokens, policies or roles.
     Query {
-        /// What is read.
+        /// The records to read.
         query: Query,
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
-    /// Reads the next page of changes for a replica in another datacenter.
+    /// Reads the next page of changes. A replica in another datacenter sends this request.
     Changes {
-        /// The position of the replica.
+        /// The replica's current position.
         cursor: Box<Cursor>,
-        /// Consistency and blocking.
+        /// The consistency mode and blocking options.
         read: ReadOptions,
     },
-    /// Stays open for as long as the caller's token grants a permission, and then fails. A front end ends a stream with this call.
+    /// Blocks while the caller's token grants a permission, and fails once the token no longer grants it. A front end,
+    /// such as the HTTP server, uses this call to end a stream when access is revoked.
     Hold(Permission),
     /// Changes an auth method or a binding rule, logs in, or logs out.
     Auth(Box<AuthChange>),
 }
 
-/// The state of the copies of another datacenter's tokens.
+/// The status of token replication from another datacenter.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replication {
-    /// The datacenter that keeps the tokens; `None` if they are not copied.
+    /// The datacenter from which tokens are replicated, or `None` if replication is disabled.
     pub source: Option<String>,
-    /// The index up to which they are copied.
+    /// The index up to which tokens have been replicated.
     pub index: Index,
-    /// The time since they were last found to be copied in full.
+    /// The time since the replica was last confirmed to be up to date.
     pub succeeded: Option<Duration>,
     /// The time since the last failure.
     pub failed: Option<Duration>,
-    /// The cause of the failure, if the latest attempt has failed.
+    /// The error from the latest attempt, if that attempt failed.
     pub error: Option<String>,
 }
 
-/// A permission that is checked on its own.
+/// A permission that is checked separately, rather than as part of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Permission {
-    /// Permission to list the remote execution jobs that an agent coordinated for its clients.
+    /// Permission to list the remote execution jobs that an agent has coordinated on behalf of its clients.
     ReadExec,
-    /// Permission to have an agent coordinate such a job.
+    /// Permission to run a remote execution job with an agent as its coordinator.
     WriteExec,
-    /// Permission to save and restore the whole state, checked before a client's archive is read.
+    /// Permission to save and restore snapshots. It is checked before a client's archive is read.
     Snapshot,
-    /// Permission to read the log of the very agent that is asked.
+    /// Permission to read the receiving agent's log.
     ReadAgent,
-    /// Permission to have it reload its configuration.
+    /// Permission to reload the receiving agent's configuration.
     WriteAgent,
     /// Permission to read tokens, policies and roles.
     ReadAcl,
-    /// Permission to change them.
+    /// Permission to change tokens, policies and roles.
     WriteAcl,
-    /// Permission to read what operators may know.
+    /// Permission to read operator information.
     ReadOperator,
 }

@@ -1,4 +1,4 @@
-//! Policies, roles, and what links tokens to them. Times of day count from the beginning of 1970.
+//! Policies, roles, and the links from tokens to them. Wall-clock times are durations since the start of 1970.
 
 use std::sync::Arc;
 
@@ -10,63 +10,68 @@ use crate::id::Index;
 use crate::rules::hcl::quote;
 use crate::time::Duration;
 
-/// The ID of the policy that allows everything. It is always there.
+/// The ID of the built-in policy that grants all permissions. This policy always exists.
 pub const GLOBAL_MANAGEMENT: Uuid = Uuid::from_u128(1);
 
 /// The accessor of the anonymous token.
 pub const ANONYMOUS_ACCESSOR: Uuid = Uuid::from_u128(2);
 
-/// The part of a token that Consul 0.7 does not have.
+/// The token fields that Consul 0.7 does not have.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TokenDetails {
-    /// The ID that is no secret.
+    /// The token's non-secret ID.
     pub accessor: Uuid,
-    /// Its policies, roles and identities.
+    /// The token's policies, roles and identities.
     pub grants: Grants,
-    /// The only datacenter in which a local token is valid; empty for the one that stores the original.
+    /// The datacenter of a local token, or `None` for a global token. A local token is valid only in that datacenter.
+    /// An empty name stands for the datacenter that stores the original copy of the token.
     pub local_to: Option<String>,
-    /// The time of day at which it was created; zero if that is unknown.
+    /// The wall-clock time at which the token was created, or zero if it is unknown.
     pub created: Duration,
-    /// The time of day from which on it is not valid.
+    /// The wall-clock time at which the token expires.
     pub expires: Option<Duration>,
-    /// In what other agents are told: all rules that the token has, from wherever. They count in place of its own, which stand in for them
-    /// where this field is not known.
+    /// All rules that apply to the token, from every source. This field is set only in tokens that are sent to other
+    /// agents. It takes precedence over the token's own `rules`. Older agents do not know this field and use `rules`
+    /// instead.
     pub resolved: Option<Vec<RuleSet>>,
-    /// How the client wrote the accessor and the expiration time.
+    /// The client's original spelling of the accessor and the expiration time.
     pub spelling: Spelling,
-    /// The auth method that created the token; empty unless the token comes from a login.
+    /// The auth method that created the token. It is empty unless the token comes from a login.
     pub auth_method: String,
-    /// Whether only the datacenter in which this local token is valid stores it. The primary datacenter stores all other
-    /// tokens, and replicates them.
+    /// Whether this is a local token that only its own datacenter stores. All other tokens are stored in the primary
+    /// datacenter and replicated from there.
     pub stored_locally: bool,
 }
 
-/// Values of a token as a client wrote them, if that differs from their usual form. They are only shown, never compared:
-/// tools such as Terraform replace a token that does not come back as it was sent.
+/// The client's original spelling of token fields. A spelling is kept only if it differs from the canonical form.
+///
+/// These values are only echoed back to clients, and are never compared. They are kept because tools such as Terraform
+/// replace a token if it is not returned exactly as it was sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Spelling {
-    /// The accessor, if it had capital letters; otherwise empty.
+    /// The accessor as the client wrote it. This is an empty string unless the accessor contained uppercase letters.
     pub accessor: String,
-    /// The expiration time in RFC 3339, if it had a time zone or a shortened fraction; otherwise empty.
+    /// The RFC 3339 expiration time as the client wrote it. This is an empty string unless the time had a time zone
+    /// offset or a shortened fraction of a second.
     pub expires: String,
 }
 
-/// The sources of the rules of a token or a role.
+/// The sources of a token's or role's rules: policies, roles and identities.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Grants {
     /// Linked policies.
     pub policies: Vec<Link>,
-    /// Linked roles. A role has none.
+    /// Linked roles. Only tokens can link to roles.
     pub roles: Vec<Link>,
-    /// Services for which the holder acts.
+    /// The service identities, which name the services that the holder may act as.
     pub services: Vec<ServiceIdentity>,
-    /// Nodes for which the holder acts.
+    /// The node identities, which name the nodes that the holder may act as.
     pub nodes: Vec<NodeIdentity>,
 }
 
 impl Grants {
-    /// Returns the rules that the identities stand for.
+    /// Returns the rules that the service and node identities grant.
     pub fn identity_rules(&self) -> impl Iterator<Item = RuleSet> {
         let rule =
             |kind: &str, name: &str, access: &str| format!("{kind} {} {{ policy = \"{access}\" }}\n", quote(name));
@@ -83,12 +88,13 @@ impl Grants {
     }
 }
 
-/// A reference to a policy or a role. A request has the ID or the name, the store the ID, and an answer both.
+/// A reference to a policy or role. A request sets either the ID or the name. The store keeps only the ID. A response
+/// contains both.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Link {
-    /// The ID; nil if the name counts.
+    /// The ID, or nil if the link refers to the record by name.
     pub id: Uuid,
-    /// The name, in any case.
+    /// The name, which is case-insensitive.
     pub name: String,
 }
 
@@ -98,16 +104,16 @@ impl From<Uuid> for Link {
     }
 }
 
-/// The right to register one service, and to find all others.
+/// An identity that grants permission to register one service and to discover all other services.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ServiceIdentity {
     /// The name of the service.
     pub name: String,
-    /// The datacenters in which it holds; if empty, all.
+    /// The datacenters in which the identity is valid. An empty list means all datacenters.
     pub datacenters: Vec<String>,
 }
 
-/// The right to register one node, and to read all services: what an agent needs.
+/// An identity for an agent. It grants permission to register one node and to read all services.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct NodeIdentity {
     /// The name of the node.
@@ -116,25 +122,25 @@ pub struct NodeIdentity {
     pub datacenter: String,
 }
 
-/// Rules, and where they hold.
+/// ACL rules and the datacenters in which they apply.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RuleSet {
-    /// The rules as they were written, in HCL or JSON.
+    /// The source text of the rules, in HCL or JSON.
     pub text: String,
-    /// The version of the rules.
+    /// The syntax version of the rules.
     pub syntax: Syntax,
-    /// The datacenters in which they hold; if empty, all.
+    /// The datacenters in which the rules apply. An empty list means all datacenters.
     pub datacenters: Vec<String>,
 }
 
 impl RuleSet {
-    /// Returns rules in the language of policies.
+    /// Creates a rule set that uses the policy syntax.
     #[must_use]
     pub const fn new(text: String, datacenters: Vec<String>) -> Self {
         Self { text, syntax: Syntax::POLICY, datacenters }
     }
 
-    /// Returns rules that give this access to everything.
+    /// Returns rules that grant the given access level to all resources.
     #[must_use]
     pub fn for_everything(access: &str) -> Self {
         let general = ["acl", "exec", "keyring", "operator"].map(|kind| format!("{kind} = \"{access}\"\n"));
@@ -144,25 +150,25 @@ impl RuleSet {
     }
 }
 
-/// Rules with a name, for any number of tokens and roles.
+/// A named set of rules that tokens and roles can link to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Policy {
-    /// The ID, which the leader draws.
+    /// The ID, which the leader generates.
     pub id: Uuid,
-    /// A name that no other policy has, in any case.
+    /// The name, which is unique among policies, ignoring case.
     pub name: String,
-    /// A text for people.
+    /// A human-readable description.
     pub description: String,
     /// The rules.
     pub rules: RuleSet,
-    /// The index at which it was created, set by the store.
+    /// The index at which the policy was created, set by the store.
     pub create_index: Index,
-    /// The index at which it last changed, set by the store.
+    /// The index at which the policy last changed, set by the store.
     pub modify_index: Index,
 }
 
 impl Policy {
-    /// Returns the policy [`GLOBAL_MANAGEMENT`] as it is until somebody renames it.
+    /// Returns the [`GLOBAL_MANAGEMENT`] policy with its default name.
     #[must_use]
     pub fn global_management() -> Self {
         Self {
@@ -176,35 +182,35 @@ impl Policy {
     }
 }
 
-/// Policies and identities with a name, for any number of tokens.
+/// A named set of policies and identities that tokens can link to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Role {
-    /// The ID, which the leader draws.
+    /// The ID, which the leader generates.
     pub id: Uuid,
-    /// A name that no other role has, in any case.
+    /// The name, which is unique among roles, ignoring case.
     pub name: String,
-    /// A text for people.
+    /// A human-readable description.
     pub description: String,
-    /// Its policies and identities.
+    /// The role's policies and identities.
     pub grants: Grants,
-    /// The index at which it was created, set by the store.
+    /// The index at which the role was created, set by the store.
     pub create_index: Index,
-    /// The index at which it last changed, set by the store.
+    /// The index at which the role last changed, set by the store.
     pub modify_index: Index,
 }
 
-/// The result of a [`Query`](super::Query), or what a [`Change`](super::Change) has written. Links have their names, and none leads
-/// nowhere.
+/// The records that a [`Query`](super::Query) found or a [`Change`](super::Change) wrote. Each link in a record
+/// includes the name of its target. Dangling links are omitted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Records {
-    /// Tokens by accessor, all with details.
+    /// Tokens, sorted by accessor. Each token includes its details.
     Tokens(Vec<Token>),
-    /// Policies by ID.
+    /// Policies, sorted by ID.
     Policies(Vec<Arc<Policy>>),
-    /// Roles by ID.
+    /// Roles, sorted by ID.
     Roles(Vec<Role>),
-    /// Auth methods by name.
+    /// Auth methods, sorted by name.
     AuthMethods(Vec<Arc<AuthMethod>>),
-    /// Binding rules by ID.
+    /// Binding rules, sorted by ID.
     BindingRules(Vec<Arc<BindingRule>>),
 }

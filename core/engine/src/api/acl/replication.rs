@@ -8,7 +8,8 @@ use uuid::Uuid;
 use super::{Policy, Role, Token};
 use crate::id::Index;
 
-/// The key of a policy, role or token. Keys sort in this order, so a record comes after the records that it links to.
+/// The key of a policy, role or token. Policies sort first and tokens last, so a record always follows the records that
+/// it links to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum RecordKey {
@@ -20,19 +21,20 @@ pub enum RecordKey {
     Token(String),
 }
 
-/// The position of a replica in the primary's history. All indexes are the primary's. The default requests a full copy.
+/// The position of a replica in the primary's history. All indexes refer to the primary's log. The default cursor
+/// requests a full copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Cursor {
-    /// The index up to which the replica has all deletions.
+    /// The index up to which deletions have been replicated.
     pub deleted: Index,
-    /// The index up to which it has all writes of policies.
+    /// The index up to which policy writes have been replicated.
     pub policies: Index,
-    /// The index up to which it has all writes of roles.
+    /// The index up to which role writes have been replicated.
     pub roles: Index,
-    /// The index up to which it has all writes of tokens.
+    /// The index up to which token writes have been replicated.
     pub tokens: Index,
-    /// The last key that a full copy has covered; `None` if no full copy is in progress.
+    /// The last key that the full copy has reached so far, or `None` if no full copy is in progress.
     pub scan: Option<RecordKey>,
 }
 
@@ -52,10 +54,10 @@ pub struct Page {
     pub roles: Vec<Arc<Role>>,
     /// The tokens to write, with links to their policies and roles.
     pub tokens: Vec<Arc<Token>>,
-    /// The exclusive start of a key range whose records are all in this page. The range ends with the `scan` of [`to`](Self::to),
-    /// or is unbounded if that is `None`.
+    /// The exclusive lower bound of the scanned key range. This page covers that range completely. The range ends at
+    /// the `scan` key of [`to`](Self::to), or has no upper bound if that key is `None`.
     pub scanned_after: Option<RecordKey>,
-    /// The checksum of all records of the primary, if the page leaves nothing to replicate.
+    /// The checksum of all of the primary's records. It is present only if the replica is up to date after this page.
     pub digest: Option<u64>,
 }
 

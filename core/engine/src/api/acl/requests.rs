@@ -1,4 +1,4 @@
-//! Requests about tokens, policies and roles, as Consul has had them since its release 1.4.
+//! Requests for tokens, policies and roles, following the API that Consul introduced in release 1.4.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -6,72 +6,75 @@ use uuid::Uuid;
 use super::{Grants, Link, Policy, Role, Spelling};
 use crate::time::Duration;
 
-/// A change of a token, a policy or a role. To delete what does not exist is no error.
+/// A change to a token, policy or role. Deleting a nonexistent record is not an error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// Creates the first management token. It needs no token, and works once.
+    /// Creates the first management token. This request needs no token and succeeds only once.
     Bootstrap {
-        /// The secret; if empty, one is drawn.
+        /// The secret. If it is empty, a secret is generated.
         secret: String,
     },
     /// Creates a token.
     CreateToken(TokenSpec),
-    /// Replaces the description and the grants of a token, and any rules of its own. All else must be absent or stay as it is.
+    /// Replaces a token's description, grants and any embedded rules. All other fields must be omitted or unchanged.
     UpdateToken(TokenSpec),
-    /// Creates a token that may do what another one may, and for as long.
+    /// Creates a token with the same permissions and expiration time as an existing token.
     CloneToken {
-        /// The accessor of the other one.
+        /// The accessor of the token to clone.
         accessor: Uuid,
-        /// The description; if empty, that of the other one.
+        /// The new token's description. If it is empty, the original description is used.
         description: String,
     },
     /// Deletes the token with this accessor.
     DeleteToken(Uuid),
     /// Replaces a policy, or creates it if its ID is nil.
     SetPolicy(Policy),
-    /// Deletes a policy. Tokens and roles lose its rules.
+    /// Deletes a policy. Tokens and roles that link to the policy lose its rules.
     DeletePolicy(Uuid),
     /// Replaces a role, or creates it if its ID is nil.
     SetRole(Role),
-    /// Deletes a role. Tokens lose its rules.
+    /// Deletes a role. Tokens that link to the role lose its rules.
     DeleteRole(Uuid),
 }
 
-/// A token as a client describes it.
+/// A token definition from a client.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TokenSpec {
-    /// The accessor; if nil, one is drawn.
+    /// The accessor. If it is nil, an accessor is generated.
     pub accessor: Uuid,
-    /// The secret; if empty, one is drawn.
+    /// The secret. If it is empty, a secret is generated.
     pub secret: String,
-    /// A text for people.
+    /// A human-readable description.
     pub description: String,
-    /// Its policies, roles and identities.
+    /// The token's policies, roles and identities.
     pub grants: Grants,
-    /// The only datacenter in which a local token is valid; empty for that of the agent that is asked.
+    /// The datacenter of a local token, or `None` for a global token. A local token is valid only in that datacenter.
+    /// An empty name means the receiving agent's datacenter.
     pub local_to: Option<String>,
-    /// The time of day at which it expires, since the beginning of 1970.
+    /// The expiration time, as a duration since the start of 1970.
     pub expires: Option<Duration>,
-    /// The time after which it expires, in place of that.
+    /// The token's lifetime, as an alternative to `expires`.
     pub ttl: Option<Duration>,
-    /// How the client wrote the accessor and the expiration time.
+    /// The client's original spelling of the accessor and the expiration time.
     pub spelling: Spelling,
-    /// The auth method that created the token. A client can only repeat it in an update, or leave it empty.
+    /// The auth method that created the token. A client must leave this field empty. In an update, the client may also
+    /// repeat the existing value.
     pub auth_method: String,
 }
 
-/// A read of tokens, policies, roles, auth methods or binding rules. What does not exist gives an empty list.
+/// A read of tokens, policies, roles, auth methods or binding rules. Reading a nonexistent record returns an empty
+/// list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Query {
-    /// The token with this secret; if empty, the caller's. It needs no permission.
+    /// The token with this secret, or the caller's token if the secret is empty. This query requires no permission.
     Own(String),
     /// The token with this accessor.
     Token(Uuid),
     /// All tokens, without their secrets.
     Tokens {
-        /// A policy that they must be linked to.
+        /// Selects only the tokens that link to this policy.
         policy: Option<Uuid>,
-        /// A role that they must be linked to.
+        /// Selects only the tokens that link to this role.
         role: Option<Uuid>,
     },
     /// One policy.
@@ -82,7 +85,7 @@ pub enum Query {
     Role(Link),
     /// All roles.
     Roles {
-        /// A policy that they must be linked to.
+        /// Selects only the roles that link to this policy.
         policy: Option<Uuid>,
     },
     /// The auth method with this name.
@@ -93,33 +96,34 @@ pub enum Query {
     BindingRule(Uuid),
     /// All binding rules.
     BindingRules {
-        /// The auth method that they must belong to, unless this is empty.
+        /// Selects only the rules of this auth method. An empty name selects all rules.
         method: String,
     },
     /// The tokens that an auth method has created, without their secrets.
     MethodTokens {
         /// The name of the auth method.
         method: String,
-        /// A policy that they must be linked to.
+        /// Selects only the tokens that link to this policy.
         policy: Option<Uuid>,
-        /// A role that they must be linked to.
+        /// Selects only the tokens that link to this role.
         role: Option<Uuid>,
     },
 }
 
-/// One of the tokens that an agent has.
+/// The purpose of one of an agent's own tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AgentToken {
-    /// The token for calls without one.
+    /// The token for calls that carry no token.
     Default,
-    /// The token that the agent itself uses.
+    /// The token for the agent's internal operations.
     Agent,
-    /// The token that gives access to the agent without any server.
+    /// The token that grants access to the agent even when no server is reachable.
     Recovery,
-    /// The token with which a leader copies the tokens of another datacenter.
+    /// The token that a leader uses to replicate tokens from another datacenter.
     Replication,
     /// The token for DNS queries.
     Dns,
-    /// The token for services and checks in configuration files that name none.
+    /// The default token for the services and checks that configuration files define. It applies if a definition has no
+    /// token.
     ConfigFileRegistration,
 }

@@ -1,13 +1,13 @@
-//! The subject of a request about access control, which determines the datacenter that serves it.
+//! Classifies ACL requests by the records that they access. The class determines which datacenter serves the request.
 
 use uuid::Uuid;
 
 use super::{AuthChange, Change, Query, Request, TokenSpec};
 
-/// The records that a request is about.
+/// The records that a request accesses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Subject<'a> {
-    /// No record: the caller's permissions, or the state of replication.
+    /// No records. The request concerns the caller's permissions or the replication status.
     Agent,
     /// Records that only the primary datacenter manages.
     Global,
@@ -24,7 +24,7 @@ pub(crate) enum Subject<'a> {
 }
 
 impl Request {
-    /// Returns the records that the request is about.
+    /// Returns the records that the request accesses.
     pub(crate) fn subject(&self) -> Subject<'_> {
         match self {
             Self::Permit(_) | Self::Hold(_) | Self::Replication => Subject::Agent,

@@ -1,7 +1,8 @@
-//! Change streams: the state of selected keys and services, followed by their changes.
+//! Change streams. A stream first sends the current state of the selected keys and services, and then sends each change
+//! to that state.
 //!
-//! A stream is a sequence of reads. Each [`Request`] names a [`Position`], and its [`Batch`] has the changes after that position.
-//! The position is the whole state of a stream, so any server can answer the next read.
+//! A stream is a sequence of reads. Each [`Request`] carries a [`Position`], and the resulting [`Batch`] contains the
+//! changes after that position. The position is the stream's entire state, so any server can answer the next read.
 
 mod selection;
 
@@ -25,20 +26,22 @@ use crate::time::Duration;
 pub struct Request {
     /// The watched keys and services.
     pub selection: Arc<Selection>,
-    /// The state that the client holds; `None` for a new stream.
+    /// The state that the client already has, or `None` for a new stream.
     pub position: Option<Position>,
-    /// Consistency and blocking. The index only says whether the read may block.
+    /// The consistency mode and blocking options. The index in these options has only one effect: it determines whether
+    /// the read may block.
     pub read: ReadOptions,
 }
 
 impl Request {
-    /// Returns the first read of a stream, which never blocks.
+    /// Creates the first read of a stream, which never blocks.
     #[must_use]
     pub fn new(selection: Selection, position: Option<Position>, consistency: Consistency) -> Self {
         Self { selection: Arc::new(selection), position, read: ReadOptions { consistency, ..ReadOptions::default() } }
     }
 
-    /// Turns this into the read that follows `batch`. Without a change, that read returns an empty batch after `heartbeat`.
+    /// Updates this request to read the changes after `batch`. If nothing changes within `heartbeat`, the read returns
+    /// an empty batch.
     pub fn continue_after(&mut self, batch: &Batch, heartbeat: Duration) {
         self.read.index = if batch.position.partial.is_some() { Index(0) } else { batch.position.index };
         self.read.wait = Some(heartbeat);
@@ -52,18 +55,20 @@ impl From<Request> for super::Request {
     }
 }
 
-/// The state that the client of a stream holds. Its text form is the stream's cursor.
+/// A client's position in a change stream. The position identifies the state that the client has. Its string form is
+/// the stream's cursor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
     pub(crate) index: Index,
-    /// `None` if the client gave only an index.
+    /// The digests of the stream's selection, permissions and cluster, or `None` if the client supplied only an index.
     pub(crate) scope: Option<Scope>,
-    /// The progress of an incomplete unit. It is not part of the cursor.
+    /// The progress within an update that spans several batches. This field is not part of the cursor.
     pub(crate) partial: Option<Partial>,
 }
 
 impl Position {
-    /// Returns the position of a client that knows only its last index. Other selectors or another token go unnoticed.
+    /// Creates a position from an index alone. With such a position, the server cannot detect a change of selectors or
+    /// token.
     #[must_use]
     pub const fn of_index(index: Index) -> Self {
         Self { index, scope: None, partial: None }
@@ -75,7 +80,7 @@ impl Position {
         Self { index, scope: self.scope, partial: None }
     }
 
-    /// Returns the visible index of the state.
+    /// Returns the index of the client's state, as it is shown to clients.
     #[must_use]
     pub const fn index(&self) -> Index {
         self.index
@@ -93,7 +98,7 @@ impl fmt::Display for Position {
     }
 }
 
-/// The error for a text that is not a cursor.
+/// The error returned when a string is not a valid cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the cursor is malformed: pass the `Cursor` of the last event unchanged, or omit it to start over")]
 #[non_exhaustive]
@@ -116,27 +121,28 @@ impl FromStr for Position {
     }
 }
 
-/// Digests of everything besides the index that determines which data a client holds.
+/// The digests of a stream's selection, permissions and cluster. Together with the index, these inputs determine which
+/// data a client has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Scope {
     /// The digest of the selection and the datacenter.
     pub(crate) selectors: u64,
     /// The digest of the token's read rules.
     pub(crate) permissions: u64,
-    /// The digest of the datacenter's ID, which a rebuilt cluster does not share. It is 0 until a server knows the ID.
+    /// The digest of the datacenter's ID, which changes when a cluster is rebuilt. It is 0 until a server knows the ID.
     pub(crate) cluster: u64,
 }
 
-/// The progress of a unit that spans several batches. The client holds everything up to `last` as of [`Position::index`], and the
-/// rest as of `base`.
+/// The progress within an update that spans several batches. Up to the mark `last`, the client's data reflects the
+/// state at [`Position::index`]. After that mark, the data still reflects the state at `base`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Partial {
-    /// The index before the unit; 0 if the unit is a full state.
+    /// The index before the update, or 0 if the update is a full state.
     pub(crate) base: Index,
     pub(crate) last: Mark,
 }
 
-/// A place in the order in which a unit is sent: keys in byte order, and then services by name.
+/// A position within an update. An update sends keys in byte order, followed by services in name order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Mark {
     Key(Key),
@@ -147,14 +153,14 @@ pub(crate) enum Mark {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Batch {
-    /// The events in index order; empty if nothing that the caller may read has changed.
+    /// The events, in index order. The list is empty if the caller cannot see any of the changes.
     pub events: Vec<Event>,
     /// The position after these events.
     pub position: Position,
 }
 
 impl Batch {
-    /// Returns whether encoding the events takes long enough to delay other clients of the same thread.
+    /// Returns whether the batch is so large that encoding it would delay other clients on the same thread.
     pub(crate) fn is_long(&self) -> bool {
         let rows: usize = self.events.iter().map(Event::rows).sum();
         let bytes: usize = self.events.iter().flat_map(|event| &event.entries).map(|entry| entry.value.len()).sum();
@@ -162,15 +168,16 @@ impl Batch {
     }
 }
 
-/// A unit, which takes a client from one state of the store to a later one, or a part of a large unit.
+/// An update that moves a client from one state of the store to a later state. A large update is split across several
+/// events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Event {
-    /// The relation to the state that the client holds.
+    /// How the event relates to the client's current state.
     pub kind: EventKind,
-    /// The visible index of the state after the unit.
+    /// The index of the state after the update, as it is shown to clients.
     pub index: Index,
-    /// Whether the unit continues in the next event.
+    /// Whether the update continues in the next event.
     pub has_more: bool,
     /// The keys that were written.
     pub entries: Entries,
@@ -181,7 +188,7 @@ pub struct Event {
 }
 
 impl Event {
-    /// Returns an event without changes.
+    /// Creates an event without changes.
     pub(crate) const fn new(kind: EventKind, index: Index) -> Self {
         Self { kind, index, has_more: false, entries: Vec::new(), deleted: Vec::new(), services: Vec::new() }
     }
@@ -200,7 +207,7 @@ impl Event {
 pub enum EventKind {
     /// The full state at the start of a new stream.
     State,
-    /// A full state that replaces the client's.
+    /// A full state that replaces the client's state.
     Reset(ResetReason),
     /// The changes of one log entry.
     Change,
@@ -214,7 +221,7 @@ pub enum EventKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ResetReason {
-    /// Tombstones of keys that were deleted after the position have been reaped.
+    /// Keys were deleted after the position, and their tombstones have already been reaped.
     Expired,
     /// A snapshot was restored after the position.
     Restored,
@@ -222,9 +229,10 @@ pub enum ResetReason {
     Permissions,
     /// The position belongs to another selection or datacenter.
     Selectors,
-    /// The position comes from another cluster: it has another datacenter ID, or the leader has not reached its index.
+    /// The position comes from another cluster. Either its datacenter ID differs, or the leader has not reached its
+    /// index.
     UnknownIndex,
-    /// Too much changed between two parts of a unit.
+    /// Too much data changed between two parts of an update.
     Lagging,
 }
 
@@ -243,13 +251,13 @@ impl ResetReason {
     }
 }
 
-/// The changes of one service.
+/// The changes to one service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ServiceChange {
-    /// The name, in lowercase.
+    /// The service's name, in lowercase.
     pub name: String,
-    /// Whether `instances` lists all instances.
+    /// Whether `instances` lists all instances of the service.
     pub is_complete: bool,
     /// The instances that were added or changed.
     pub instances: Vec<health::Instance>,

@@ -24,15 +24,15 @@ impl KeyRange {
 /// The keys, prefixes and services that a stream watches.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Selection {
-    /// Sorted and disjoint.
+    /// The watched keys and prefixes, sorted and without overlaps.
     pub(crate) ranges: Vec<KeyRange>,
-    /// In lowercase, sorted and distinct.
+    /// The watched service names, lowercased, sorted and deduplicated.
     pub(crate) services: Vec<String>,
     /// A hash of the other fields.
     pub(crate) digest: u64,
 }
 
-/// The reason why selectors were refused.
+/// The reason why a selection was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidSelection {
@@ -42,27 +42,28 @@ pub enum InvalidSelection {
     /// A key or a service name is empty.
     #[error("a key or service name of the change stream is empty: use an empty prefix to watch all keys")]
     EmptyName,
-    /// There are more than [`Selection::MAX_SELECTORS`].
+    /// The number of selectors exceeds [`Selection::MAX_SELECTORS`].
     #[error(
         "the change stream has {0} selectors, and the limit is {limit}: use prefixes or several streams",
         limit = Selection::MAX_SELECTORS
     )]
     TooMany(usize),
-    /// The names exceed [`Selection::MAX_BYTES`].
+    /// The total size of the names exceeds [`Selection::MAX_BYTES`].
     #[error(
-        "the selectors of the change stream have {0} bytes, and the limit is {limit}: use prefixes or several streams",
+        "the selectors of the change stream take {0} bytes, but the limit is {limit} bytes: use prefixes or several \
+         streams",
         limit = Selection::MAX_BYTES
     )]
     TooLarge(usize),
 }
 
 impl Selection {
-    /// The maximum number of keys, prefixes and services together.
+    /// The maximum total number of keys, prefixes and services.
     pub const MAX_SELECTORS: usize = 50_000;
-    /// The maximum total size of their names.
+    /// The maximum total size of all keys, prefixes and service names, in bytes.
     pub const MAX_BYTES: usize = 2 << 20;
 
-    /// Returns the union of the selectors. Their order and any overlap make no difference.
+    /// Creates the union of the selectors. Their order and any overlaps do not affect the result.
     ///
     /// # Errors
     /// Fails if there are no selectors or too many, or if a key or a service name is empty.
@@ -85,7 +86,8 @@ impl Selection {
         let prefixes = prefixes.into_iter().map(|start| KeyRange { start, is_prefix: true });
         let mut ranges: Vec<_> =
             prefixes.chain(keys.into_iter().map(|start| KeyRange { start, is_prefix: false })).collect();
-        // The sort is stable, so a prefix precedes the equal key, and everything else that it contains.
+        // The sort is stable, so each prefix precedes all ranges that it contains, including a key that equals the
+        // prefix.
         ranges.sort_by(|one, other| one.start.cmp(&other.start));
         ranges.dedup_by(|later, kept| kept.contains(&later.start));
         let mut services: Vec<_> = services.iter().map(|name| without_case(name).into_owned()).collect();
@@ -96,7 +98,7 @@ impl Selection {
         Ok(Self { ranges, services, digest: hasher.finish() })
     }
 
-    /// Returns the keys and prefixes in byte order, without those that a prefix contains.
+    /// Returns the keys and prefixes in byte order. A key or prefix is omitted if another prefix covers it.
     pub fn key_names(&self) -> impl Iterator<Item = &Key> {
         self.ranges.iter().map(|range| &range.start)
     }
@@ -122,7 +124,7 @@ impl Selection {
         self.services.binary_search_by(|own| own.as_str().cmp(name)).is_ok()
     }
 
-    /// Returns the ranges that contain `key` or follow it.
+    /// Returns the ranges that contain `key` or sort after it.
     pub(crate) fn ranges_from(&self, key: &[u8]) -> &[KeyRange] {
         &self.ranges[self.ranges.partition_point(|range| *range.start < *key && !range.contains(key))..]
     }

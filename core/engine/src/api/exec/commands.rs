@@ -1,17 +1,18 @@
-//! Named commands: the programs that an agent's configuration offers to remote execution, and their parameters.
+//! Named commands and their parameters. A named command is a program that an agent's configuration makes available for
+//! remote execution.
 
 use std::collections::BTreeMap;
 
 use crate::rules::pattern;
 use crate::time::Duration;
 
-/// The maximum number of named commands of one agent.
+/// The maximum number of named commands per agent.
 const MAX_COMMANDS: usize = 256;
 /// The maximum number of parameters of one command.
 const MAX_PARAMS: usize = 16;
-/// The maximum length of the name of a command or a parameter, in bytes.
+/// The maximum length of a command name or parameter name, in bytes.
 const MAX_NAME_BYTES: usize = 64;
-/// The maximum length of the value of a parameter, in bytes.
+/// The maximum length of a parameter value, in bytes.
 const MAX_VALUE_BYTES: usize = 1024;
 
 /// Programs that interpret an argument as shell code.
@@ -26,7 +27,7 @@ const SHELLS: [&str; 17] = [
 pub struct Commands {
     /// The commands by name.
     pub defined: BTreeMap<String, NamedCommand>,
-    /// Whether the agent refuses every job that does not run a named command.
+    /// Whether the agent runs only named commands and rejects all other jobs.
     pub only_named: bool,
 }
 
@@ -34,15 +35,15 @@ pub struct Commands {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NamedCommand {
-    /// The program and its arguments. In an argument, `{{name}}` stands for the value of a parameter.
+    /// The program and its arguments. `{{name}}` in an argument is replaced with the value of that parameter.
     pub args: Vec<String>,
     /// The parameters by name.
     pub params: BTreeMap<String, Parameter>,
-    /// The longest time for which the command may run. A job can only shorten it.
+    /// The maximum run time of the command. A job can lower this limit but not raise it.
     pub timeout: Option<Duration>,
 }
 
-/// A value that the caller of a named command chooses. Exactly one of `pattern` and `values` is set.
+/// A parameter of a named command. The caller supplies its value. Exactly one of `pattern` and `values` is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Parameter {
@@ -50,7 +51,7 @@ pub struct Parameter {
     pub pattern: String,
     /// The allowed values.
     pub values: Vec<String>,
-    /// The value if the caller gives none. Without a default, the parameter is required.
+    /// The value to use if the caller supplies none. Without a default, the parameter is required.
     pub default: Option<String>,
 }
 
@@ -85,7 +86,7 @@ impl Commands {
         })
     }
 
-    /// Returns the arguments of a command for the caller's parameters. Fails with a message for the caller.
+    /// Resolves the command `name` with the caller's parameters. The error message is intended for the caller.
     pub(crate) fn resolve(&self, name: &str, given: &BTreeMap<String, String>) -> Result<Invocation, String> {
         check_call(name, given)?;
         let command = self
@@ -97,7 +98,8 @@ impl Commands {
     }
 }
 
-/// Checks the name and the parameters of a call, as far as that is possible without the command's definition.
+/// Validates the command name and parameters of a call. Performs only the checks that do not need the command's
+/// definition.
 pub(crate) fn check_call(name: &str, params: &BTreeMap<String, String>) -> Result<(), String> {
     let is_valid = name.len() <= MAX_NAME_BYTES
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
@@ -136,7 +138,8 @@ fn check_text(value: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Splits an argument into text and placeholders. Braces around anything but a parameter name, as in `{{.Names}}`, are text.
+/// Splits an argument into literal text and placeholders. Braces that do not enclose a parameter name, as in
+/// `{{.Names}}`, are literal text.
 fn parts(argument: &str) -> Vec<Part<'_>> {
     let (mut parts, mut text_from) = (Vec::new(), 0);
     for (close, _) in argument.match_indices("}}") {
@@ -160,7 +163,9 @@ impl NamedCommand {
             return Err("args must begin with the program to run".to_owned());
         };
         if placeholders(program).next().is_some() {
-            return Err("the program must be fixed: use placeholders only in its arguments".to_owned());
+            return Err(
+                "the program name must not contain a placeholder: use placeholders only in its arguments".to_owned()
+            );
         }
         if self.args.iter().any(|argument| argument.contains('\0')) {
             return Err("args must not contain NUL characters".to_owned());
@@ -203,7 +208,7 @@ impl NamedCommand {
         Ok(Invocation { args, params, timeout: self.timeout })
     }
 
-    /// Replaces the placeholders of one argument. Values are inserted as they are, and are not searched for placeholders.
+    /// Replaces the placeholders in one argument. Values are inserted verbatim and are not expanded again.
     fn fill(&self, argument: &str, values: &BTreeMap<String, String>) -> Result<String, String> {
         let mut filled = String::new();
         for part in parts(argument) {
@@ -211,7 +216,7 @@ impl NamedCommand {
                 Part::Text(text) => filled.push_str(text),
                 Part::Placeholder(name) => {
                     let value = &values[name];
-                    // The operator wrote the entries of `values`, so they may be options.
+                    // The entries of `values` come from the operator, so they are allowed to look like options.
                     if filled.is_empty() && value.starts_with('-') && self.params[name].values.is_empty() {
                         return Err(format!(
                             "parameter {name:?}: the value must not begin with '-', because the program would read \
@@ -229,9 +234,10 @@ impl NamedCommand {
 impl Parameter {
     fn check(&self) -> Result<(), String> {
         if self.pattern.is_empty() == self.values.is_empty() {
-            return Err("set either pattern or values".to_owned());
+            return Err("exactly one of pattern and values must be set".to_owned());
         }
-        // The pattern must compile on its own, or a `)` in it could close the group that anchors it.
+        // Compile the pattern by itself first. Otherwise a `)` in the pattern could close the group that is added to
+        // anchor the pattern.
         pattern::compile(&self.pattern).map_err(|why| format!("invalid pattern: {why}"))?;
         self.matches("")?;
         self.values.iter().chain(&self.default).try_for_each(|value| check_text(value))?;
@@ -265,7 +271,7 @@ mod tests {
         Parameter { pattern: pattern.to_owned(), ..Parameter::default() }
     }
 
-    /// Returns one command, `c`, with one parameter, `v`.
+    /// Returns a set with a single command `c`, which has a single parameter `v`.
     fn commands(args: &[&str], param: Parameter) -> Commands {
         let args = args.iter().map(|argument| (*argument).to_owned()).collect();
         let command = NamedCommand { args, params: [("v".to_owned(), param)].into(), timeout: None };
@@ -315,10 +321,10 @@ mod tests {
     fn unsafe_definitions_are_refused() {
         for (commands, why) in [
             (commands(&[], matching("a")), "must begin with the program"),
-            (commands(&["/bin/{{v}}"], matching("a")), "must be fixed"),
+            (commands(&["/bin/{{v}}"], matching("a")), "must not contain a placeholder"),
             (commands(&["sudo", "/bin/sh", "-c", "echo {{v}}"], matching("a")), "$LICTOR_PARAM_V"),
             (commands(&["echo", "{{w}}"], matching("a")), "{{w}} has no parameter"),
-            (commands(&["echo"], Parameter::default()), "either pattern or values"),
+            (commands(&["echo"], Parameter::default()), "exactly one of pattern and values"),
             (commands(&["echo"], matching("a)|(.*")), "invalid pattern"),
             (commands(&["echo"], Parameter { default: Some("b".to_owned()), ..matching("a") }), "invalid default"),
         ] {
@@ -333,7 +339,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn parts_add_up_to_the_argument(argument in "[{}aé]{0,16}") {
+        fn parts_concatenate_to_the_argument(argument in "[{}aé]{0,16}") {
             let text = |part| match part {
                 Part::Text(text) => text.to_owned(),
                 Part::Placeholder(name) => format!("{{{{{name}}}}}"),

@@ -1,28 +1,28 @@
-//! The fields that a filter can name, and their types. Some fields exist only in later Consul releases and are always empty in
-//! Lictor. They are listed because clients use them.
+//! The fields that a filter can name, and their types. Some fields exist only in later Consul releases and are always
+//! empty in Lictor. Those fields are listed because clients use them.
 
 use std::fmt;
 
 use super::parser::Operator;
 
-/// Name and type of a field.
+/// The name and type of a field.
 pub(super) type Field = (&'static str, Kind);
 
-/// Type of a field.
+/// The type of a field.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Kind {
     Text,
     Number,
     Flag,
-    /// List of strings.
+    /// A list of strings.
     List,
-    /// Map of strings.
+    /// A map of strings.
     Map,
-    /// Map of lists of strings.
+    /// A map of lists of strings.
     Lists,
-    /// Map of records.
+    /// A map of records.
     Records(&'static [Field]),
-    /// List of records. A condition on one of their fields holds if it holds for any record.
+    /// A list of records. A condition on the list is true if at least one record meets it.
     All(&'static [Field]),
     Record(&'static [Field]),
 }
@@ -60,7 +60,7 @@ pub(super) const SERVICE: &[Field] = &[
     ("Connect", Record(CONNECT)),
 ];
 
-/// A service instance with its node, as the catalog lists it.
+/// The fields of a service instance and its node, as the catalog lists them.
 pub(super) const INSTANCE: &[Field] = &[
     ("ID", Text),
     ("Node", Text),
@@ -95,7 +95,7 @@ pub(super) const CHECK: &[Field] = &[
     ("Type", Text),
 ];
 
-/// Service instance with its node and the checks of both.
+/// The fields of a health entry, which consists of a node, a service instance and their checks.
 pub(super) const HEALTH: &[Field] = &[("Node", Record(NODE)), ("Service", Record(SERVICE)), ("Checks", All(CHECK))];
 
 impl Kind {
@@ -123,7 +123,8 @@ impl fmt::Display for Kind {
     }
 }
 
-/// Returns the type of the field at `path` and the position of the map key in `path`, if any. Returns `None` for an unknown field.
+/// Returns the type of the field at `path`, or `None` for an unknown field. If `path` contains a map key, also returns
+/// the position of that key.
 pub(super) fn find(fields: &'static [Field], path: &[String]) -> Option<(Kind, Option<usize>)> {
     let (mut kind, mut key_at) = (Record(fields), None);
     for (at, part) in path.iter().enumerate() {

@@ -29,17 +29,18 @@ const MAX_CONDITIONS: usize = 64;
 /// The maximum number of `matches` conditions in an expression. Each compiled regular expression may use 1 MiB.
 const MAX_PATTERNS: usize = 8;
 
-/// The conditions that a record must meet, as the client wrote them. The default selects every record.
+/// The conditions that a record must meet, in the form that the client sent. The default value selects every record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Criteria {
-    /// A filter expression, or an empty string. It is ignored for requests that do not [support one](supports_expressions).
+    /// A filter expression, or an empty string. It is ignored if the request does not [support
+    /// expressions](supports_expressions).
     pub expression: String,
-    /// Tags that a service instance must all have, compared case-insensitively.
+    /// The tags that a service instance must have. All of the tags are required. Tags are compared case-insensitively.
     pub tags: Vec<String>,
-    /// The only node whose coordinate is returned, compared case-insensitively.
+    /// Restricts a list of coordinates to the node with this name. The name is compared case-insensitively.
     pub node: Option<String>,
-    /// Whether the result is always empty, because the client asked for a feature that Lictor does not support.
+    /// Whether the result is always empty. This is set if the client asked for a feature that Lictor does not support.
     pub selects_nothing: bool,
 }
 
@@ -87,8 +88,8 @@ pub const fn supports_expressions(request: &Request) -> bool {
 
 /// The filter of one request: its criteria and the compiled expression.
 ///
-/// The expression is compiled on first use, because compiling regular expressions is expensive. A caller that is not allowed to
-/// read any record therefore cannot make a server compile one.
+/// The expression is compiled on first use, because compiling regular expressions is expensive. As a result, the server
+/// never compiles the expression of a caller who has no readable records.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Filter {
     pub(crate) criteria: Criteria,
@@ -130,7 +131,7 @@ struct Test {
     operand: Operand,
 }
 
-/// The value that a field is compared with, converted to the field's type.
+/// The operand of a condition, converted to the type of the field.
 #[derive(Debug)]
 enum Operand {
     None,
@@ -161,10 +162,11 @@ impl Filter {
         compiled.as_ref().map_err(|why| Error::Invalid(format!("Invalid filter: {why}")))
     }
 
-    /// Removes the records that do not meet the criteria from `response`. `datacenter` is the value of the `Datacenter` field.
+    /// Filters `response`, keeping only the records that meet the criteria. `datacenter` supplies the value of each
+    /// record's `Datacenter` field.
     ///
     /// # Errors
-    /// Fails as [`validate`](Self::validate) does, unless the response has no records.
+    /// Fails in the same cases as [`validate`](Self::validate), but never if the response has no records.
     pub(crate) fn apply(&self, response: &mut Response, datacenter: &str) -> Result<(), Error> {
         if response.rows() == Some(0) {
             return Ok(());
@@ -225,14 +227,14 @@ fn test(fields: &'static [Field], condition: Condition) -> Result<Test, String> 
     if !kind.allows(operator) {
         return Err(format!("operator {operator} does not apply to {name}, which is {kind}"));
     }
-    let misfit = || format!("{name} is {kind} and cannot be compared with {value:?}");
+    let type_error = || format!("{name} is {kind} and cannot be compared with {value:?}");
     let operand = match (operator, kind) {
         (Operator::Empty, _) => Operand::None,
         (Operator::Matches, _) => Operand::Pattern(
             pattern::compile(&value).map_err(|why| format!("{value:?} is not a valid regular expression: {why}"))?,
         ),
-        (_, fields::Kind::Number) => Operand::Number(value.parse().map_err(|_| misfit())?),
-        (_, fields::Kind::Flag) => Operand::Flag(parse_boolean(&value).ok_or_else(misfit)?),
+        (_, fields::Kind::Number) => Operand::Number(value.parse().map_err(|_| type_error())?),
+        (_, fields::Kind::Flag) => Operand::Flag(parse_boolean(&value).ok_or_else(type_error)?),
         _ => Operand::Text(value),
     };
     Ok(Test { path: selector, key_at, operator, negated, operand })
@@ -260,7 +262,7 @@ impl Expression {
 }
 
 impl Test {
-    /// Evaluates the condition on `value`, which is the result of following the first `depth` segments of the path.
+    /// Evaluates the condition on `value`, which is the field at the first `depth` segments of the path.
     fn holds(&self, value: Value<'_>, depth: usize) -> bool {
         let Some(part) = self.path.get(depth) else { return self.is_true_of(value) != self.negated };
         match value {
@@ -355,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn all_of_several_tags_count() {
+    fn instance_must_have_all_requested_tags() {
         let request = catalog::Request::Service {
             name: "web".into(),
             tag: Some("a".into()),
@@ -371,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_several_records_is_enough() {
+    fn condition_on_checks_matches_if_any_check_does() {
         let Instance { node, service } = instance(&[]);
         let checks = ["passing", "warning"].map(|status| Arc::new(Check { status: status.into(), ..Check::default() }));
         let record = api::health::Instance { node, service, checks: checks.into() };
@@ -387,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused_with_a_reason() {
+    fn invalid_expression_is_rejected_with_a_reason() {
         for (expression, reason) in [
             (r#"Nothing == "x""#, "unknown field Nothing"),
             (r#"ServiceMeta.a.b == "1""#, "unknown field ServiceMeta.a.b"),

@@ -13,7 +13,7 @@
 use super::{Expression, Test};
 
 /// The maximum nesting depth of parentheses and negations.
-const MOST_NESTED: usize = 64;
+const MAX_NESTING: usize = 64;
 
 /// The operator of a condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,13 +96,13 @@ impl<'t> Parser<'t, '_> {
     }
 
     fn one(&mut self) -> Result<Expression, String> {
-        let (is_negation, is_group) = (self.leads("not"), self.rest().starts_with('('));
+        let (is_negation, is_group) = (self.at_keyword("not"), self.rest().starts_with('('));
         if !is_negation && !is_group {
             return self.condition().and_then(|condition| (self.fit)(condition)).map(Expression::Test);
         }
         self.nested += 1;
-        if self.nested > MOST_NESTED {
-            return Err(format!("parentheses and negations are nested more than {MOST_NESTED} levels deep"));
+        if self.nested > MAX_NESTING {
+            return Err(format!("parentheses and negations are nested more than {MAX_NESTING} levels deep"));
         }
         let expression = if is_negation {
             self.at += "not".len();
@@ -138,7 +138,7 @@ impl<'t> Parser<'t, '_> {
         if let Side::Field(selector) = &left
             && self.word("is")
         {
-            let negated = self.leads("not");
+            let negated = self.at_keyword("not");
             if negated {
                 self.at += "not".len();
                 self.skip_whitespace();
@@ -251,15 +251,16 @@ impl<'t> Parser<'t, '_> {
     }
 
     /// Returns whether the remaining input starts with `word` followed by whitespace.
-    fn leads(&self, word: &str) -> bool {
+    fn at_keyword(&self, word: &str) -> bool {
         self.rest().strip_prefix(word).is_some_and(|rest| rest.starts_with(|next: char| next.is_ascii_whitespace()))
     }
 
-    /// Consumes `word` and the whitespace that must surround it. Returns `false` and consumes nothing if the input does not match.
+    /// Consumes `word` together with the required whitespace around it. Returns `false` and consumes nothing if the
+    /// input does not match.
     fn word(&mut self, word: &str) -> bool {
         let before = self.at;
         self.skip_whitespace();
-        if self.at == before || !self.leads(word) {
+        if self.at == before || !self.at_keyword(word) {
             self.at = before;
             return false;
         }
@@ -306,7 +307,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the only condition of an expression.
+    /// Parses an expression and returns its first condition.
     fn condition(text: &str) -> Result<Condition, String> {
         let mut written = None;
         let fitted = parse(text, &mut |condition| {
@@ -317,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_are_read_in_all_forms() {
+    fn all_condition_forms_are_parsed() {
         for (text, selector, operator, negated, value) in [
             ("  A  ==  \"x y\"  ", &["A"][..], Operator::Equal, false, "x y"),
             ("A!=b.c", &["A"], Operator::Equal, true, "b.c"),
@@ -336,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named_with_their_place() {
+    fn syntax_errors_report_their_position() {
         for (text, why) in [
             ("", "expected a field, a string or a number at byte 1"),
             ("A ==", "expected a field, a string or a number at byte 5"),
@@ -355,7 +356,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_read_or_refused(text in "[-A-c0-2\"`\\\\.\\[\\]()=! é]{0,40}") {
+        fn arbitrary_input_never_panics(text in "[-A-c0-2\"`\\\\.\\[\\]()=! é]{0,40}") {
             let _ = condition(&text);
         }
     }

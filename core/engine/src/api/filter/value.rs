@@ -1,5 +1,5 @@
-//! Access to the fields of a record by their JSON names. Fields are read in place, because converting each record first would
-//! cost several times as much as producing the response.
+//! Access to the fields of a record by their JSON names. Fields are read directly from the record. Converting each
+//! record first would cost several times as much as producing the response.
 
 use std::collections::BTreeMap;
 

@@ -1,25 +1,25 @@
-//! The damage of a log that cannot be trusted, in words for the operator.
+//! The errors that recovery reports for a corrupt log, with advice for the operator.
 
 use crate::disk::file::FileName;
 use crate::id::{Index, Term, WriteSeq};
 use crate::raft::Position;
 
-/// The damage of a log that cannot be trusted. Recovery has changed nothing.
+/// The error for a corrupt log. Recovery has not modified any files.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the raft log is damaged: {file}, byte {offset}: {problem}. Nothing was changed. {}", problem.advice())]
 pub struct Corrupt {
     /// The file, relative to the data directory.
     pub file: FileName,
-    /// The position in the file, in bytes.
+    /// The byte offset in the file.
     pub offset: u64,
-    /// The damage.
+    /// The kind of corruption.
     pub problem: Problem,
 }
 
-/// A type of damage.
+/// A kind of log corruption.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Problem {
-    /// The file name is not that of a segment.
+    /// The file name is not a valid segment name.
     #[error("the file name is not a valid log segment name")]
     Name,
     /// A segment is missing.
@@ -28,10 +28,10 @@ pub enum Problem {
     /// The header of a segment is invalid.
     #[error("the segment header is damaged")]
     SegmentHeader,
-    /// This program does not read the version of the format.
+    /// The segment has an unsupported format version.
     #[error("the segment has format version {0}, which this version of Lictor cannot read")]
     Version(u32),
-    /// The header belongs to another segment.
+    /// The header's segment number differs from the number in the file name.
     #[error("the segment header has segment number {0}, but the file name has a different number")]
     Renamed(u64),
     /// The header of a frame is invalid.
@@ -40,25 +40,25 @@ pub enum Problem {
     /// The checksum of a frame's body does not match.
     #[error("the checksum of log frame {0} does not match its data")]
     Checksum(WriteSeq),
-    /// A write is out of order.
+    /// A frame has an unexpected sequence number.
     #[error("log frames are out of sequence: expected frame {expected}, but found frame {found}")]
     Sequence {
-        /// The expected write.
+        /// The expected sequence number.
         expected: WriteSeq,
-        /// The write that was found.
+        /// The sequence number that was found.
         found: WriteSeq,
     },
-    /// A write that had been durable is lost.
+    /// A write that was known to be durable is missing.
     #[error("log frame {missing} is missing, but the data at byte {offset} of {file} shows that it was synced to disk")]
     Lost {
         /// The lost write.
         missing: WriteSeq,
-        /// The file that proves that the write had been durable.
+        /// The file that proves the loss. It contains a later frame, which records the lost write as durable.
         file: FileName,
-        /// The position of the proof, in bytes.
+        /// The byte offset of the later frame that records the lost write as durable.
         offset: u64,
     },
-    /// The log ends although a later segment exists, which is only created once the log has continued.
+    /// The log ends too early. A later segment exists, which proves that the log once extended past this point.
     #[error("log frame {missing} is missing, although the later segment {later} exists")]
     EndsEarly {
         /// The lost write.
@@ -66,10 +66,10 @@ pub enum Problem {
         /// The later segment.
         later: FileName,
     },
-    /// A body has a valid checksum but is no record.
+    /// A frame's body has a valid checksum but cannot be decoded.
     #[error("log frame {0} has a valid checksum but cannot be decoded")]
     Record(WriteSeq),
-    /// The index of an entry does not follow the previous one.
+    /// An entry's index does not directly follow the previous entry's index.
     #[error("an entry with index {found} follows the entry with index {last}")]
     EntryIndex {
         /// The index of the previous entry.
@@ -77,7 +77,7 @@ pub enum Problem {
         /// The index of the entry.
         found: Index,
     },
-    /// An entry has a lower term than the previous one, or a higher one than the server has seen.
+    /// An entry's term is lower than the previous entry's term, or higher than the term in the hard state.
     #[error("the entry with index {index} has term {found}, which is inconsistent with term {other}")]
     EntryTerm {
         /// The index of the entry.
@@ -87,26 +87,27 @@ pub enum Problem {
         /// The term of the previous entry, or of the hard state.
         other: Term,
     },
-    /// The position of a snapshot goes back.
+    /// The log refers to snapshots in the wrong order: an older snapshot follows a newer one.
     #[error("the log refers to a snapshot at {found} after it referred to a newer snapshot at {last}")]
     Base {
-        /// The newest position so far.
+        /// The newest snapshot position seen so far.
         last: Position,
-        /// The older position that follows it.
+        /// The older snapshot position that followed.
         found: Position,
     },
-    /// The first write of the oldest segment is incomplete, although it alone has the state of the removed segments.
+    /// The first write of the oldest segment is incomplete. That write carried over the state from the removed
+    /// segments, and no other copy exists.
     #[error(
         "the first frame of the oldest log segment is damaged, and it held the only copy of the raft state that was \
          carried over from deleted segments"
     )]
     FirstWrite,
-    /// No complete snapshot reaches the beginning of the log.
+    /// There is a gap before the start of the log, and no complete snapshot covers it.
     #[error("the log starts after index {up_to}, but no complete snapshot reaches that index")]
     NeedsSnapshot {
         /// The index that the snapshot must reach.
         up_to: Index,
-        /// The position of the snapshot, if the log names it.
+        /// The position of the required snapshot, if the log records it.
         named: Option<Position>,
     },
 }

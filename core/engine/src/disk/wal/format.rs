@@ -1,4 +1,5 @@
-//! The encoding of the log: names, headers, bodies, checksums. The [module's page](super) has the tables.
+//! The encoding of the log's file names, headers, bodies and checksums. The [parent module](super) documents the
+//! layout.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,24 +9,26 @@ use crate::peers::wire;
 use crate::protocol::Protocol;
 use crate::raft::{Entry, HardState, Position};
 
-/// The directory of the segments, below the data directory.
+/// The directory that holds the segments, relative to the data directory.
 pub const DIRECTORY: &str = "raft";
 
 /// The number of a log's first segment.
 pub(super) const FIRST_SEGMENT: u64 = 1;
 
-/// The size of both headers. Frames begin at multiples of it, so that no header crosses a sector.
+/// The size of a segment header and of a frame header. Frames are aligned to this size, so that no header spans two
+/// sectors.
 pub(super) const HEADER_BYTES: usize = 32;
 
-/// The unit that disks write atomically. Larger real sectors are multiples of it.
+/// The unit that disks write atomically. Larger physical sectors are multiples of this size.
 const SECTOR_BYTES: usize = 512;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"LICTORWL";
 const FRAME_MAGIC: [u8; 4] = *b"LWRT";
-/// The version of the format in the base of the protocol. Later ones are those of the protocol itself.
+/// The format version that corresponds to the base protocol version. Later format versions use the protocol's version
+/// number.
 const VERSION: u32 = 2;
 
-/// The last byte of every body. As it is not zero, a missing last sector is always noticed.
+/// The last byte of every body. It is nonzero, so that a missing last sector is always detected.
 const BODY_END: u8 = 0xff;
 
 const PREFIX: &str = "raft/wal-";
@@ -34,21 +37,26 @@ const DIGITS: usize = 20;
 /// Returns the file name of a segment.
 #[must_use]
 pub fn segment_name(number: u64) -> FileName {
-    format!("{PREFIX}{number:0DIGITS$}")
+    // Every write needs the name, and `format!` pads a number one character at a time.
+    let (mut digits, mut rest) = ([b'0'; DIGITS], number);
+    for digit in digits.iter_mut().rev().take(number.checked_ilog10().map_or(0, |log| log as usize + 1)) {
+        (*digit, rest) = (b'0' + (rest % 10) as u8, rest / 10);
+    }
+    [PREFIX, str::from_utf8(&digits).expect("digits are ASCII")].concat()
 }
 
-/// Returns the number of the segment with this file name; `None` if the name is not that of a segment.
+/// Parses a segment's number from its file name. Returns `None` if `name` is not a segment name.
 #[must_use]
 pub fn segment_number(name: &str) -> Option<u64> {
     let digits = name.strip_prefix(PREFIX)?;
     (digits.len() == DIGITS && digits.bytes().all(|b| b.is_ascii_digit())).then(|| digits.parse().ok()).flatten()
 }
 
-/// The content of a place for a header.
+/// The result of reading a header.
 pub(super) enum Slot<T> {
-    /// Zeros, or the end of the file.
+    /// The bytes are zeros or are beyond the end of the file.
     Blank,
-    /// Anything but a valid header.
+    /// The bytes are neither blank nor a valid header.
     Bad,
     /// A valid header.
     Good(T),
@@ -63,12 +71,13 @@ pub(super) struct SegmentHeader {
 }
 
 impl SegmentHeader {
-    /// Returns the header of a segment with commands that need no newer protocol than this one.
+    /// Creates a segment header. `protocol` is the newest protocol version that the segment's commands may require.
     pub(super) fn new(protocol: Protocol, number: u64, first_seq: WriteSeq) -> Self {
         Self { version: protocol.of_files(VERSION), number, first_seq }
     }
 
-    /// Returns the newest version of the protocol that its commands may need; `None` if that is not known.
+    /// Returns the newest protocol version that the segment's commands may require, or `None` if the format version is
+    /// unknown.
     pub(super) fn protocol(&self) -> Option<Protocol> {
         Protocol::from_files(self.version, VERSION)
     }
@@ -101,16 +110,16 @@ impl SegmentHeader {
 pub(super) struct FrameHeader {
     pub(super) body_bytes: u32,
     pub(super) seq: WriteSeq,
-    /// The highest write that was known to be durable when this frame was written.
+    /// The sequence number of the last durable write, as far as the writer knew when it wrote this frame.
     pub(super) stable: WriteSeq,
     pub(super) body_checksum: u32,
 }
 
 impl FrameHeader {
-    /// Returns the header of a frame with this body.
+    /// Creates the header for a frame with the given body.
     ///
     /// # Panics
-    /// Panics if the body has 4 GiB or more, which the limit on uncommitted bytes prevents by far.
+    /// Panics if the body is 4 GiB or larger. The limit on uncommitted bytes keeps bodies far smaller.
     pub(super) fn new(seq: WriteSeq, stable: WriteSeq, body: &[u8]) -> Self {
         let body_bytes = u32::try_from(body.len()).expect("a log frame is smaller than 4 GiB");
         Self { body_bytes, seq, stable, body_checksum: crc32c::crc32c(body) }
@@ -130,7 +139,8 @@ impl FrameHeader {
     pub(super) fn read(segment: u64, bytes: &[u8], offset: usize) -> Slot<Self> {
         let Some(header) = header_at(bytes, offset) else { return Slot::Blank };
         if header[0..4] != FRAME_MAGIC || u32_at(header, 28) != frame_checksum(header, segment, offset as u64) {
-            // A single bit has flipped in the blank space behind the log: the letters of a header alone have fourteen.
+            // Tolerate a single flipped bit in the blank space after the log. A real header has fourteen set bits in
+            // its magic bytes alone.
             let bits: u32 = header.iter().map(|byte| byte.count_ones()).sum();
             return if bits <= 1 { Slot::Blank } else { Slot::Bad };
         }
@@ -142,7 +152,7 @@ impl FrameHeader {
         })
     }
 
-    /// Returns the end of the body of a frame at `offset`.
+    /// Returns the end offset of the body, for a frame that starts at `offset`.
     pub(super) const fn body_end(&self, offset: usize) -> usize {
         offset.saturating_add(HEADER_BYTES).saturating_add(self.body_bytes as usize)
     }
@@ -155,13 +165,13 @@ fn frame_checksum(header: &[u8], segment: u64, offset: u64) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&header[..28]), &place)
 }
 
-/// The content of a frame's body before its entries.
+/// The fields of a frame's body that precede its entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Preface {
     pub(super) hard_state: Option<HardState>,
-    /// The position of a snapshot that includes everything up to it.
+    /// The position of a snapshot. The snapshot covers all entries up to this position.
     pub(super) base: Option<Position>,
-    /// The end of the log before the frame's entries. The first frame of a segment always has it.
+    /// The end of the log before this frame's entries. It is always present in a segment's first frame.
     pub(super) end: Option<Position>,
 }
 
@@ -174,8 +184,8 @@ pub(super) fn encode_body(preface: &Preface, entries: &[Entry], bytes: &mut Vec<
     bytes.push(BODY_END);
 }
 
-/// Decodes a frame's body; returns `None` if it is no record. Decodes entries one by one, as a batch may be larger than
-/// anything else that is ever decoded.
+/// Decodes a frame's body, or returns `None` if it is invalid. Entries are decoded one at a time, because a batch can
+/// be larger than any other decoded value.
 pub(super) fn decode_body(body: &[u8]) -> Option<(Preface, Vec<Entry>)> {
     let (&BODY_END, body) = body.split_last()? else { return None };
     let (preface, used) = wire::decode_prefix(body).ok()?;
@@ -189,26 +199,27 @@ pub(super) fn decode_body(body: &[u8]) -> Option<(Preface, Vec<Entry>)> {
     Some((preface, entries))
 }
 
-/// Returns whether a crash may have caused the wrong checksum of a body that ends at `body_end`: that is so if a whole
-/// sector of it, apart from the one that it shares with its header, is zero.
+/// Returns whether a crash can explain a checksum mismatch in a frame's body. The body ends at `body_end`. A crash is
+/// plausible if at least one sector of the body contains only zeros. The sector that holds the header does not count.
 pub(super) fn is_torn(segment: &[u8], offset: usize, body_end: usize) -> bool {
     let second = (offset / SECTOR_BYTES + 1) * SECTOR_BYTES;
     (second..body_end).step_by(SECTOR_BYTES).any(|at| is_zero(&segment[at..body_end.min(at + SECTOR_BYTES)]))
 }
 
-/// Returns the end of the last byte that is not zero; `None` if all are.
+/// Returns the offset just past the last nonzero byte, or `None` if all bytes are zero.
 pub(super) fn end_of_data(bytes: &[u8]) -> Option<usize> {
     let zeros: usize = bytes.rchunks(4096).take_while(|block| is_zero(block)).map(<[u8]>::len).sum();
     bytes[..bytes.len() - zeros].iter().rposition(|byte| *byte != 0).map(|at| at + 1)
 }
 
-/// Returns whether all bytes are zero. Compares blocks, as a preallocated tail may have tens of megabytes.
+/// Returns whether all bytes are zero. It compares whole blocks for speed, because a preallocated tail can be tens of
+/// megabytes long.
 pub(super) fn is_zero(bytes: &[u8]) -> bool {
     const ZEROS: [u8; 4096] = [0; 4096];
     bytes.chunks(ZEROS.len()).all(|block| *block == ZEROS[..block.len()])
 }
 
-/// Returns the first position for a frame at or after `offset`.
+/// Rounds `offset` up to the next frame boundary.
 pub(super) const fn aligned(offset: usize) -> usize {
     offset.next_multiple_of(HEADER_BYTES)
 }

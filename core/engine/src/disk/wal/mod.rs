@@ -1,81 +1,90 @@
-//! The log on disk: its format, its writer and its recovery, as pure functions over bytes. Owners only carry out
-//! [`FileOp`]s and reservations, so that a simulated disk and a real one share everything but the system calls.
+//! The write-ahead log: its format, writer and recovery, implemented as pure functions over bytes. Drivers only perform
+//! [`FileOp`]s and space reservations, so simulated and real disks share all code except the system calls.
 //!
 //! # Format
 //!
-//! Segments are files `raft/wal-<number>`, numbered from 1 with 20 digits, so that names sort as numbers do. A segment
-//! begins with a header, followed by frames, each at a multiple of 32 bytes. Behind the last frame it reads as zeros,
-//! as space is preallocated and files are never recycled. All numbers are little endian, all checksums CRC-32C.
+//! The log consists of segment files named `raft/wal-<number>`. Numbers start at 1 and are padded to 20 digits, so that
+//! the names sort numerically. A segment has a header followed by frames, each aligned to 32 bytes. The space after the
+//! last frame reads as zeros, because space is preallocated and files are never reused. All numbers are little endian,
+//! and all checksums are CRC-32C.
 //!
 //! | segment header | | frame header | |
 //! |---|---|---|---|
 //! | 0–7 | the letters `LICTORWL` | 0–3 | the letters `LWRT` |
-//! | 8–11 | version of the format | 4–7 | length of the body |
+//! | 8–11 | the format version | 4–7 | the length of the body |
 //! | 12–19 | the segment's number | 8–15 | the write's [`WriteSeq`] |
 //! | 20–27 | the first frame's [`WriteSeq`] | 16–23 | `stable`, see below |
-//! | 28–31 | checksum of bytes 0–27 | 24–27 | checksum of the body |
-//! | | | 28–31 | checksum of bytes 0–27, the segment's number and the frame's offset |
+//! | 28–31 | the checksum of bytes 0–27 | 24–27 | the checksum of the body |
+//! | | | 28–31 | the checksum of bytes 0–27, the segment's number and the frame's offset |
 //!
-//! The checksum of a frame includes its position, so that bytes which a client stored (a copy of such a log, say) never
-//! pass for a frame. The body consists of
+//! A frame's checksum covers the frame's location. A client's data is therefore never mistaken for a frame, even if
+//! that data is a copy of a log. A frame's body has these parts:
 //!
-//! | part | on replay |
+//! | part | effect on replay |
 //! |---|---|
-//! | an optional [`HardState`] | replaces the former one |
-//! | an optional [`Position`], the *base* | everything up to it is in a snapshot: the entries up to it are dropped, and if the log does not hold just that entry, *all* entries are; the log goes on behind it |
-//! | an optional [`Position`], the *end* | where the log ended before the entries that follow |
-//! | the entries | replace everything from the index of the first of them on |
-//! | one byte 255 | |
+//! | an optional [`HardState`] | replaces the previous hard state |
+//! | an optional [`Position`], the *base* | marks the end of a snapshot and drops the entries up to it, or *all* entries if the log does not contain that exact position |
+//! | an optional [`Position`], the *end* | records where the log ended before this frame's entries |
+//! | the entries | replace all entries from the first entry's index onward |
+//! | the byte 255 | marks the end of the body |
 //!
-//! The first frame of a segment always has the three optional parts, so that the segments before it can be removed.
+//! The first frame of a segment always contains all three optional parts, so that earlier segments can be removed.
 //!
 //! # Relation to snapshots
 //!
-//! Full segments are removed, the oldest first, once a durable snapshot includes all entries in them. So a log may
-//! begin with any segment. Its first frame has the hard state, the base, and the end of what was removed; when entries
-//! replace some of those that were removed, the log begins with these.
+//! A full segment is removed once a durable snapshot covers all of its entries. The oldest segment is removed first, so
+//! a log may start with any segment. The first remaining frame then provides the hard state, the base, and the end of
+//! the removed part. If later entries overwrite some of the removed entries, the log starts with those later entries.
 //!
-//! A snapshot must include whatever precedes the log's first entry. Without a snapshot, the log must begin with segment
-//! 1, at index 1, and name no base. With one, the entries behind it remain if the log holds the snapshot's last entry,
-//! or begins right behind it in the same term or a later one. (An entry of a later term, or of the same, was created by
-//! a leader that had all entries committed in that term; so it follows the snapshot's last entry.) If the log ends
-//! before the snapshot does, or holds another entry at its end, a leader's snapshot replaced the log, and the machine
-//! failed before the log recorded that; none of its entries remain, and the next write records the base. A log that
-//! begins after the snapshot's end needs another snapshot, and recovery fails.
+//! A snapshot must cover everything before the log's first entry. Without a snapshot, the log must start with segment 1
+//! at index 1 and contain no base. With a snapshot, there are three cases:
+//!
+//! - The log contains the snapshot's last entry, or starts directly after that entry in the same or a later term. The
+//!   entries after the snapshot are kept. (The leader of such a term had every entry that was committed in the
+//!   snapshot's term, so that leader's entries follow the snapshot.)
+//! - The log ends before the snapshot ends, or has a different entry at the snapshot's last index. In this case, a
+//!   snapshot from the leader replaced the log, and the machine crashed before the log recorded the replacement. All
+//!   entries are dropped, and the next write records the base.
+//! - There is a gap between the snapshot and the start of the log. Recovery fails, because a newer snapshot is
+//!   required.
 //!
 //! # What a crash may leave behind
 //!
-//! One frame is one [`Write`](crate::file::Write); several may be in flight to the disk when the machine fails. Disks
-//! write sectors of 512 bytes atomically, in any order. So of each frame that was not yet durable, any sectors may be
-//! missing and read as zeros (or lie beyond the end of the file). A header never crosses a sector: it is there or reads
-//! as zeros. A frame whose body lacks sectors is *torn*.
+//! Each frame is one [`Write`](crate::file::Write), and several writes may be in flight when the machine crashes. Disks
+//! write 512-byte sectors atomically but in any order. If a frame was not yet durable, any of its sectors may therefore
+//! be missing. A missing sector reads as zeros or is beyond the end of the file. A header never spans two sectors, so
+//! it is either intact or all zeros. A frame is *torn* if sectors of its body are missing.
 //!
-//! Damage to data that had been durable must never look like that, or recovery would silently truncate acknowledged
-//! writes. Therefore each frame has `stable`, the highest write that was known to be durable when the frame was
-//! written. Where the log seems to end, recovery reads on: a later frame whose `stable` covers the missing one proves a
-//! loss, and recovery fails. Later frames without such proof are the rest of an unfinished group of writes, none of
-//! which was acknowledged; recovery overwrites them with zeros.
+//! Corruption of durable data must never be mistaken for a crash, or recovery would silently truncate acknowledged
+//! writes. Each frame therefore has a `stable` field. The field holds the highest write that was known to be durable
+//! when the frame was written.
 //!
-//! Nothing inside the log shows that its end is missing: with its last segment deleted, emptied or cut between two frames, or with zeros
-//! from some place on, it looks like a shorter log. Therefore [`Writer::poll_extent`] returns how far the log reaches, for a mark that is
-//! stored apart from it (see [`recovery`](crate::recovery)), and files never get shorter.
+//! Recovery keeps scanning past the apparent end of the log. If a later frame's `stable` covers the missing frame, data
+//! was lost, and recovery fails. Otherwise the later frames belong to an unfinished group of unacknowledged writes, and
+//! recovery overwrites them with zeros.
 //!
-//! A new segment is created, or preallocated, only when the first write of the previous one is known to be durable. So
-//! the file of a segment proves that its predecessor is not missing or empty by accident.
+//! The log itself cannot show that its end is missing. It simply looks shorter if its last segment is deleted, emptied,
+//! truncated between two frames, or zeroed from some point on. [`Writer::poll_extent`] therefore reports how far the
+//! log extends, and the agent stores this extent in a separate *log mark* (see [`recovery`](crate::recovery)). Segment
+//! files never shrink.
 //!
-//! A segment is removed only when the first write of the next one is known to be durable, and the oldest is removed
-//! first. So any number of segments at the beginning may be missing, but the oldest remaining one begins with a
-//! complete frame. If that frame is damaged, no crash explains it.
+//! A new segment is created or preallocated only after the first write of the previous segment is known to be durable.
+//! If a segment file exists but its predecessor is missing or empty, a crash therefore cannot be the cause.
 //!
-//! Data from a process that was killed may be in the operating system's memory and not on the disk, and after a failed
-//! sync it may look clean there and never reach the disk. Recovered data counts as durable from the start. Hence all
-//! frames at the end that no `stable` covers are written once more: they are part of [`Recovered::repairs`].
+//! A segment is removed only after the first write of the next segment is known to be durable, and the oldest segment
+//! is removed first. Any number of leading segments may therefore be missing, but the oldest remaining segment starts
+//! with a complete frame. A crash cannot explain damage to that frame.
+//!
+//! Data from a killed process may exist only in the page cache. After a failed sync, the page cache may even consider
+//! that data clean and never write it to disk. However, the agent treats all recovered data as durable.
+//! [`Recovered::repairs`] therefore rewrites each trailing frame, unless a later frame's `stable` covers it.
 //!
 //! # Limits
 //!
-//! Some damage cannot be distinguished from a crash: sectors that turned into zeros; a damaged body that also holds a whole sector of
-//! zeros, as a client's value may; a file that was truncated. All of it lies in the last writes, which neither a later `stable` nor
-//! the mark covers. The mark is renewed so often that these are the writes of the last tenth of a second.
+//! Some corruption is indistinguishable from a crash: zeroed sectors, a truncated file, or a corrupt body that also
+//! contains a whole sector of zeros. (A client's value can contain such a sector.) This ambiguity affects only the most
+//! recent writes. Older writes are covered by a later frame's `stable` or by the log mark. The mark is updated so often
+//! that the uncovered writes span at most a tenth of a second.
 
 mod corrupt;
 mod format;
@@ -97,28 +106,29 @@ use crate::id::{Index, WriteSeq};
 use crate::protocol::Protocol;
 use crate::raft::{Entry, HardState, Position};
 
-/// The recovered log. The default is that of a new server.
+/// The log as recovered from disk. The default is the empty log of a new server.
 #[derive(Clone, Debug, Default)]
 pub struct Recovered {
-    /// Term, vote and commit index as last written.
+    /// The last written term, vote and commit index.
     pub hard_state: HardState,
-    /// The position that the entries follow: that of the snapshot, or the start if there is none.
+    /// The position just before the entries. It is the snapshot's position, or the start of the log if there is no
+    /// snapshot.
     pub base: Position,
-    /// The entries of the log behind `base`, in order.
+    /// The entries after `base`, in order.
     pub entries: Vec<Entry>,
-    /// Whether the log on disk does not record yet that a snapshot up to `base` replaced it. The [`Writer`] then
-    /// records the base with the next write, whether the caller passes it or not.
+    /// Whether the log on disk still has to record `base`. This is the case after a snapshot up to `base` has replaced
+    /// the log. The [`Writer`] then includes the base in the next write, even if the caller does not pass a base.
     pub needs_base: bool,
-    /// File operations that the owner carries out, in this order, and makes durable before the agent starts. They
-    /// overwrite a torn tail with zeros, and rewrite what may not have reached the disk. After any start but the first there are
-    /// some.
+    /// The file operations that repair the log. They zero a torn tail, and rewrite data that may not have reached the
+    /// disk. The driver must perform them in order and make them durable before the agent starts. Every start except
+    /// the first needs some repairs.
     pub repairs: Vec<FileOp>,
     /// The position at which the [`Writer`] continues.
     pub end: LogEnd,
 }
 
 impl Recovered {
-    /// Returns the newest version of the protocol that the log may need.
+    /// Returns the newest protocol version that may be needed to read the log.
     #[must_use]
     pub fn protocol(&self) -> Protocol {
         self.end.current.protocol
@@ -131,40 +141,40 @@ impl Recovered {
     }
 }
 
-/// The end of a log, and its files.
+/// The end of a log and the state of its segment files.
 #[derive(Clone, Debug, Default)]
 pub struct LogEnd {
     last_seq: WriteSeq,
     current: Segment,
-    /// The size of the next segment's file, which holds only zeros; 0 if there is none.
+    /// The size of the preallocated file for the next segment, or 0 if there is none.
     next_reserved: u64,
     old: Vec<OldSegment>,
-    /// The state that the first frame of the next segment repeats.
+    /// The log's state. The first frame of the next segment repeats this state.
     state: LogState,
 }
 
 impl LogEnd {
-    /// Returns how far the log reaches on the disk.
+    /// Returns how far the log extends on disk.
     #[must_use]
     pub fn extent(&self) -> Extent {
         Extent { segment: self.current.number, bytes: self.current.reserved, seq: self.last_seq }
     }
 }
 
-/// The reach of a log on the disk. The files of a log never get shorter while it needs them, so a log that reaches less far than it once
-/// did has lost something.
+/// How far a log extends on disk. The log's files never shrink while they are needed, so a decrease in the extent means
+/// that data was lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extent {
     /// The number of the segment that is being written.
     pub segment: u64,
-    /// The length of its file, preallocated space included.
+    /// The size of that segment's file, including preallocated space.
     pub bytes: u64,
-    /// The last write.
+    /// The sequence number of the last write.
     pub seq: WriteSeq,
 }
 
 impl Extent {
-    /// Returns whether a log of this extent includes one of extent `other`.
+    /// Returns whether this extent reaches at least as far as `other`.
     #[must_use]
     pub fn covers(self, other: Self) -> bool {
         (self.segment, self.bytes) >= (other.segment, other.bytes) && self.seq >= other.seq
@@ -175,15 +185,15 @@ impl Extent {
 #[derive(Clone, Copy, Debug, Default)]
 struct LogState {
     hard_state: HardState,
-    /// The last base in the log.
+    /// The most recent base (the position of a snapshot) that the log records.
     base: Position,
     /// The position of the last entry.
     end: Position,
 }
 
 impl LogState {
-    /// Records that a snapshot includes everything up to `base`. The log continues behind its last entry only if that
-    /// is of the same history.
+    /// Records that a snapshot covers everything up to `base`. If the log is shorter than the snapshot or ends in an
+    /// older term, the end of the log moves to `base`.
     fn cover(&mut self, base: Position) {
         self.base = base;
         if self.end.index < base.index || self.end.term < base.term {
@@ -196,15 +206,15 @@ impl LogState {
 #[derive(Clone, Debug)]
 struct Segment {
     number: u64,
-    /// The first write in the segment, past or future.
+    /// The sequence number of the segment's first write. It is set even before that write has happened.
     first_seq: WriteSeq,
-    /// The position of the next frame; 0 if not even the header is written.
+    /// The offset of the next frame, or 0 if the segment header has not been written yet.
     used: u64,
     /// The size of the file.
     reserved: u64,
-    /// The highest index of an entry that was written to it.
+    /// The highest entry index that was written to the segment.
     last_index: Index,
-    /// The newest version of the protocol that its commands may need, as its header says.
+    /// The newest protocol version that the segment's commands may require, as recorded in its header.
     protocol: Protocol,
 }
 
@@ -224,12 +234,12 @@ impl Segment {
     }
 }
 
-/// A full segment. It can be removed once a snapshot includes its entries and the first write of the next segment is
+/// A full segment. It can be removed once a snapshot covers its entries and the first write of the next segment is
 /// durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OldSegment {
     /// The segment's number.
     pub number: u64,
-    /// The highest index of an entry in the segment; 0 if it has none.
+    /// The highest entry index in the segment, or 0 if it has no entries.
     pub last_index: Index,
 }

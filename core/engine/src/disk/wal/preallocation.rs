@@ -1,25 +1,28 @@
-//! The policy of preallocation: how much disk space to reserve ahead of the log's end, and when, so that a full disk is
-//! noticed while there still is room to report it.
+//! The preallocation policy, which decides when and how much disk space to reserve past the end of the log. By
+//! reserving in advance, the agent detects a full disk while it still has enough space to report the problem.
 //!
-//! Space is requested when less than half a quantum remains, and then so much that two quanta do. The quantum starts
-//! small, for the sake of servers that write little, and doubles with each reservation. After a refusal, half the
-//! quantum is requested at once. From the first refusal until the full quantum is granted the policy is cautious: only
-//! space that is really reserved counts, and the full quantum is requested every second.
+//! Space is reserved in units of a *quantum*. When less than half a quantum remains, the policy tops the reservation up
+//! to two quanta. The quantum doubles with each reservation. It starts small, because some servers write little.
+//!
+//! If the disk refuses a request, the policy immediately retries with half the quantum. The policy also enters
+//! *cautious* mode until the full quantum is granted. In that mode, writes may use only space that is actually
+//! reserved, and the full quantum is requested again every second.
 
 use crate::time::{Duration, Instant};
 
-/// Sizes of the log's files and reservations. Only tests and simulations have reason to change them.
+/// The sizes of the log's segments and space reservations. Only tests and simulations need to change them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The maximum size of a segment in bytes. A frame that would exceed it starts a new segment.
+    /// The maximum size of a segment in bytes. If a frame does not fit, the writer starts a new segment.
     pub segment_bytes: u64,
-    /// The first quantum of reservations in bytes.
+    /// The initial reservation size (the *quantum*), in bytes.
     pub first_quantum: u64,
     /// The smallest quantum to request when the disk refuses larger ones, in bytes.
     pub min_quantum: u64,
-    /// The largest quantum in bytes; at most a quarter of a segment.
+    /// The maximum quantum in bytes. It is capped at a quarter of a segment.
     pub max_quantum: u64,
-    /// The space in bytes that is held back for what must be written even if the disk is full: terms, votes, no-ops.
+    /// The size of the emergency reserve, in bytes. The reserve is for terms, votes and no-op entries, which must be
+    /// written even if the disk is full.
     pub emergency_bytes: u64,
     /// How long to wait before a refused reservation is retried.
     pub retry_after: Duration,
@@ -38,24 +41,28 @@ impl Default for Options {
     }
 }
 
-/// Decides when to reserve how much. "Ahead" is the number of bytes that are reserved and not yet used.
+/// Decides when and how much disk space to reserve. In the methods, `ahead` is the number of bytes that are reserved
+/// but not yet used.
 ///
-/// Invariants: `min_quantum <= step <= goal <= max_quantum`; `step == goal` unless cautious; `full` and `retry_at` only
-/// if cautious.
+/// Invariants:
+///
+/// - `min_quantum <= step <= goal <= max_quantum`.
+/// - `step == goal` unless `cautious` is set.
+/// - `full` and `retry_at` are set only if `cautious` is set.
 #[derive(Clone, Debug)]
 pub(super) struct PreallocationPolicy {
     min_quantum: u64,
     max_quantum: u64,
     retry_after: Duration,
-    /// The desired quantum.
+    /// The desired quantum (the size of a reservation).
     goal: u64,
-    /// The quantum to request next.
+    /// The size of the next reservation to request.
     step: u64,
-    /// Whether a request was refused, and the full quantum has not been granted since.
+    /// Whether the disk has refused a request and has not granted a full-size reservation since.
     cautious: bool,
     /// Whether even the smallest quantum was refused.
     full: bool,
-    /// The time to request the full quantum again.
+    /// The time at which to request the full quantum again.
     retry_at: Option<Instant>,
 }
 
@@ -75,7 +82,7 @@ impl PreallocationPolicy {
         }
     }
 
-    /// Returns how many bytes should be ahead, if a request is due.
+    /// Returns how many unused bytes should be reserved, or `None` if no request is due.
     pub(super) fn wanted(&mut self, now: Instant, ahead: u64) -> Option<u64> {
         if !self.cautious {
             return (ahead < self.goal / 2).then_some(2 * self.goal);
@@ -94,7 +101,7 @@ impl PreallocationPolicy {
         Some(2 * self.step)
     }
 
-    /// Handles a granted request: for all that was wanted, or for the part of it that fits into the segment.
+    /// Handles a granted request. `whole` is `false` if the request was reduced to fit into the rest of the segment.
     pub(super) fn granted(&mut self, now: Instant, whole: bool) {
         self.full = false;
         if whole {
@@ -113,7 +120,7 @@ impl PreallocationPolicy {
         }
     }
 
-    /// Handles a refused request; `ahead` bytes remain.
+    /// Handles a refused request. `ahead` is the number of reserved bytes that remain.
     pub(super) fn refused(&mut self, now: Instant, ahead: u64) {
         self.cautious = true;
         let half = (self.step / 2).max(self.min_quantum);
@@ -125,12 +132,12 @@ impl PreallocationPolicy {
         self.step = half;
     }
 
-    /// Returns when [`wanted`](Self::wanted) may return a request though nothing else happened.
+    /// Returns when [`wanted`](Self::wanted) should be called again, even if there is no other input.
     pub(super) fn retry_at(&self) -> Option<Instant> {
         self.retry_at
     }
 
-    /// Returns whether only space that is really reserved counts.
+    /// Returns whether writes may use only space that is actually reserved.
     pub(super) fn is_cautious(&self) -> bool {
         self.cautious
     }
@@ -198,7 +205,7 @@ mod tests {
         assert_eq!(policy.wanted(now, MIB), None);
         let later = now + Duration::from_secs(1);
         assert_eq!(policy.wanted(later, MIB), Some(2 * MIB));
-        // What is ahead would satisfy half of it: no need to ask for less.
+        // The remaining space already covers a request of half the size, so no smaller request is made.
         policy.refused(later, MIB);
         assert_eq!(policy.wanted(later, MIB), None);
         assert_eq!(policy.retry_at(), Some(later + Duration::from_secs(1)));

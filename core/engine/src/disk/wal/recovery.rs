@@ -1,4 +1,5 @@
-//! Recovery of the log. The [module's page](super) describes what a crash may leave behind and what it may not.
+//! Recovers the log from its segments at startup. The [parent module](super) describes which states a crash can and
+//! cannot leave behind.
 
 use std::collections::VecDeque;
 
@@ -12,32 +13,34 @@ use crate::id::{Index, WriteSeq};
 use crate::protocol::Protocol;
 use crate::raft::{Payload, Position};
 
-/// Reads segments one after the other, so that only one need be in memory, and changes nothing.
+/// A log recovery in progress. It reads the segments one at a time to limit memory use, and modifies no files.
 #[derive(Debug, Default)]
 pub struct Recovery {
-    /// The index of the last entry that a snapshot is known to have.
+    /// The highest index that is known to be covered by a snapshot.
     covered: Index,
-    /// The content of the log so far.
+    /// The contents of the log replayed so far.
     replay: Replay,
-    /// The end of the log so far. `current` is the last segment with a valid write, or the first segment.
+    /// The end of the log so far. Its `current` field is the last segment with a valid write, or the first segment if
+    /// there is no such write.
     end: LogEnd,
-    /// The first segment that was read; 0 if none was.
+    /// The number of the first segment that was read, or 0 if none has been read.
     first_read: u64,
-    /// The last segment that was read.
+    /// The number of the last segment that was read.
     last_read: u64,
-    /// The newest version of the protocol that its commands may need.
+    /// The newest protocol version that the commands in the last segment may require.
     protocol: Protocol,
     /// The state of the current segment's tail.
     tail: Tail,
-    /// Whether a segment was read that does not continue the log: none may follow.
+    /// Whether recovery has read a segment that lies past the end of the log. No further segment may follow that one.
     past_end: bool,
-    /// Segments that hold only the rest of an unfinished group of writes.
+    /// The segments that contain only data from an unfinished group of writes.
     leftovers: Vec<FileName>,
-    /// The highest write that a later one proves to have been durable.
+    /// The last write that a later frame proves to have been durable.
     proven: WriteSeq,
-    /// The valid writes after that, with their offsets in the current segment.
+    /// The valid writes after `proven`, with their offsets in the current segment.
     unproven: VecDeque<(WriteSeq, usize)>,
-    /// The tails of segments with such writes, each with the last write in it.
+    /// The operations that rewrite segment tails. A tail is rewritten if it is not proven to be durable. Each operation
+    /// is paired with the last write that it contains.
     rewrites: Vec<(WriteSeq, FileOp)>,
 }
 
@@ -45,11 +48,11 @@ pub struct Recovery {
 struct Tail {
     /// Whether an incomplete frame follows the last valid one.
     torn: bool,
-    /// The end of the last byte that is not zero, if it lies behind the last valid frame.
+    /// The end of any leftover data after the last valid frame. It is the offset just past the last nonzero byte.
     dirty_until: Option<usize>,
 }
 
-/// The content of the place for the next frame.
+/// The result of reading at the offset of the next frame.
 enum NextFrame<'a> {
     End,
     Torn { end: usize },
@@ -57,22 +60,23 @@ enum NextFrame<'a> {
 }
 
 impl Recovery {
-    /// Returns a recovery that has read nothing yet.
+    /// Creates a recovery that has not read any segments.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Returns a recovery that will [`finish`](Self::finish) with this snapshot. It keeps no content of the entries up to there.
+    /// Creates a recovery for a log that continues from `snapshot`. The recovery discards the payloads of the entries
+    /// that the snapshot covers. Pass the same `snapshot` to [`finish`](Self::finish).
     pub(crate) fn behind(snapshot: Option<Position>) -> Self {
         Self { covered: snapshot.unwrap_or(Position::START).index, ..Self::default() }
     }
 
-    /// Reads one segment, a file for whose name [`segment_number`](super::segment_number) returns a number. Segments
-    /// must come in the order of their names.
+    /// Reads one segment. Pass the segments in the order of their names. Each `name` must be valid for
+    /// [`segment_number`](super::segment_number).
     ///
     /// # Errors
-    /// Fails if there is damage that no crash explains.
+    /// Fails if the segment has corruption that a crash cannot explain.
     pub fn segment(&mut self, name: &str, bytes: &[u8]) -> Result<(), Corrupt> {
         let number = format::segment_number(name).ok_or_else(|| corrupt(name, 0, Problem::Name))?;
         if self.last_read == 0 {
@@ -141,7 +145,7 @@ impl Recovery {
         };
         self.check_for_lost_write(number, name, bytes, behind)?;
         if offset == HEADER_BYTES {
-            // Earlier segments are removed only once the first write of this one is durable.
+            // Earlier segments are removed only after this segment's first write is durable, so that write must exist.
             if number == self.first_read && number != format::FIRST_SEGMENT {
                 return Err(corrupt(name, offset, Problem::FirstWrite));
             }
@@ -154,7 +158,7 @@ impl Recovery {
         Ok(())
     }
 
-    /// Reads the place for the next frame.
+    /// Reads the frame at `offset`, if there is one.
     fn frame<'a>(&self, number: u64, name: &str, bytes: &'a [u8], offset: usize) -> Result<NextFrame<'a>, Corrupt> {
         let header = match FrameHeader::read(number, bytes, offset) {
             Slot::Blank => return Ok(NextFrame::End),
@@ -176,7 +180,7 @@ impl Recovery {
         }
     }
 
-    /// Replays a frame. Returns the highest index of its entries.
+    /// Replays a frame and returns the highest index among its entries.
     fn apply(&mut self, name: &str, offset: usize, header: &FrameHeader, body: &[u8]) -> Result<Index, Corrupt> {
         let (preface, mut entries) =
             format::decode_body(body).ok_or_else(|| corrupt(name, offset, Problem::Record(header.seq)))?;
@@ -206,7 +210,7 @@ impl Recovery {
         end.current.last_index = end.current.last_index.max(last_index);
     }
 
-    /// Searches behind the apparent end of the log for a frame which proves that the log continued.
+    /// Scans past the apparent end of the log, and fails if a later frame proves that the missing write was durable.
     fn check_for_lost_write(&self, number: u64, name: &str, bytes: &[u8], from: usize) -> Result<(), Corrupt> {
         let missing = self.next_seq();
         if bytes.get(from..).is_none_or(format::is_zero) {
@@ -224,7 +228,7 @@ impl Recovery {
         Ok(())
     }
 
-    /// Records a segment without any valid write.
+    /// Records a segment that contains no valid write.
     fn skip_segment(&mut self, number: u64, name: &str, bytes: &[u8]) {
         let blank = format::is_zero(bytes);
         if number == format::FIRST_SEGMENT {
@@ -240,21 +244,21 @@ impl Recovery {
         }
     }
 
-    /// Copies the tail of a segment, from the first write that is not proven to be durable.
+    /// Schedules a rewrite of the segment's tail, starting at the first write that is not proven to be durable.
     fn record_rewrite(&mut self, name: &str, valid: &[u8]) {
         self.rewrites.retain(|(last, _)| *last > self.proven);
         let Some((_, first)) = self.unproven.front().copied() else { return };
-        // The header of a segment was written with its first frame.
+        // A segment's header is written together with its first frame, so rewrite it too.
         let from = if first == HEADER_BYTES { 0 } else { first };
         let bytes = Bytes::copy_from_slice(&valid[from..]);
         let op = FileOp::Write { file: name.to_owned(), offset: from as u64, bytes };
         self.rewrites.push((self.end.last_seq, op));
     }
 
-    /// Returns the recovered log once all segments have been read. `snapshot` is the position of the newest complete
-    /// snapshot, from which the log continues.
+    /// Returns the recovered log. Call this after all segments have been read. `snapshot` is the position of the newest
+    /// complete snapshot, and the log continues from there.
     ///
-    /// Fails if the content cannot be a server's log, or if something is missing between the snapshot and the log.
+    /// Fails if the log's contents are inconsistent, or if there is a gap between the snapshot and the log.
     pub fn finish(mut self, snapshot: Option<Position>) -> Result<Recovered, Corrupt> {
         if let Some(last) = self.replay.last().filter(|last| last.term > self.replay.hard_state.term) {
             let (index, found, other) = (last.index, last.term, self.replay.hard_state.term);
@@ -270,7 +274,7 @@ impl Recovery {
         end.state = LogState { hard_state, base: if needs_base { base } else { named }, end: last };
         let mut repairs = Vec::new();
         if let Some(until) = self.tail.dirty_until {
-            // Not truncated: a file that is shorter than it was has lost something.
+            // Zero the tail instead of truncating it, because a file that has shrunk indicates data loss.
             let bytes = Bytes::from(vec![0; until - end.current.used as usize]);
             repairs.push(FileOp::Write { file: end.current.name(), offset: end.current.used, bytes });
         }
@@ -279,7 +283,7 @@ impl Recovery {
         Ok(Recovered { hard_state, base, entries, needs_base, repairs, end })
     }
 
-    /// Drops the entries that the snapshot includes. Returns whether the snapshot replaced the log.
+    /// Drops the entries that the snapshot covers. Returns whether the snapshot replaced the whole log.
     fn apply_snapshot(&mut self, snapshot: Option<Position>) -> Result<bool, Corrupt> {
         let Some(snapshot) = snapshot else {
             if self.first_read > format::FIRST_SEGMENT && self.replay.base == Position::START {
@@ -292,7 +296,7 @@ impl Recovery {
         Ok(fit == Fit::Replaced)
     }
 
-    /// Returns the number of the next write.
+    /// Returns the expected sequence number of the next write.
     fn next_seq(&self) -> WriteSeq {
         self.end.last_seq.next()
     }
@@ -357,8 +361,8 @@ mod tests {
         Entry { index: Index(index), term: Term(term), payload: Payload::Command(vec![7; bytes].into()) }
     }
 
-    /// A log of writes with one entry of 300 bytes each, and the number of the last durable write that each
-    /// of them knew. Three fit into a segment.
+    /// Builds a log with one write for each element of `stable`. Each element names the last write that was known to be
+    /// durable at that point. Each write has one entry of 300 bytes, so three writes fit in a segment.
     fn log(stable: &[u64]) -> (Files, Vec<(FileName, usize)>) {
         let (mut files, mut places) = (Files::new(), Vec::new());
         let mut writer =
@@ -389,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn flipped_bit_behind_the_last_write_is_repaired() {
+    fn flipped_bit_after_the_last_write_is_repaired() {
         let (mut files, _) = log(&[0, 1]);
         let file = files.get_mut(&segment_name(1)).unwrap();
         let end = format::aligned(file.len());
@@ -451,7 +455,7 @@ mod tests {
         let (files, places) = log(&[0, 1, 1, 2]);
         let repairs = recover(&files).unwrap().repairs;
         let offsets: Vec<_> = repairs.iter().map(|op| (op.file().as_str(), offset_of(op))).collect();
-        // Write 2 goes along: that it was durable turned out only when its segment had been read.
+        // Write 2 is rewritten too, because the proof of its durability is in a later segment.
         assert_eq!(offsets, [(segment_name(1).as_str(), places[1].1 as u64), (segment_name(2).as_str(), 0)]);
     }
 
@@ -491,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_report_names_place_and_advice() {
+    fn error_message_includes_location_and_advice() {
         let (mut files, places) = log(&[0, 1, 2]);
         files.get_mut(&segment_name(1)).unwrap()[places[1].1 + 100] ^= 4;
         let text = problem(&files).to_string();

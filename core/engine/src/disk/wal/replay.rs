@@ -1,23 +1,25 @@
-//! Replay of a log's frames, and its connection to a snapshot.
+//! Replays the log's frames during recovery, and joins the resulting log to a snapshot.
 
 use super::Problem;
 use super::format::Preface;
 use crate::id::{Index, Term};
 use crate::raft::{Entry, HardState, Position};
 
-/// The log after the frames that were replayed.
+/// The state of the log after the frames replayed so far.
 ///
-/// Invariants: the indexes of `entries` follow `before` without a gap, and terms never decrease; `base.index` ≤
-/// `before`. They are equal unless segments at the beginning were removed.
+/// Invariants:
+///
+/// - The indexes of `entries` are contiguous starting after `before`, and their terms never decrease.
+/// - `base.index` ≤ `before`. The two are equal unless leading segments were removed.
 #[derive(Debug)]
 pub(super) struct Replay {
     pub(super) hard_state: HardState,
-    /// The last base in the log.
+    /// The most recent base (the position of a snapshot) that the log records.
     pub(super) base: Position,
     pub(super) entries: Vec<Entry>,
-    /// The index before the first entry; a snapshot must include everything up to here.
+    /// The index just before the first entry. A snapshot must cover everything up to this index.
     before: Index,
-    /// The term of that index, if the log has it.
+    /// The term of the entry at `before`, if the log records it.
     before_term: Option<Term>,
 }
 
@@ -33,7 +35,7 @@ impl Default for Replay {
     }
 }
 
-/// The relation of a log to a snapshot.
+/// How a log relates to a snapshot.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Fit {
     /// The entries continue from the snapshot.
@@ -43,14 +45,14 @@ pub(super) enum Fit {
 }
 
 impl Replay {
-    /// Returns the end of the log; `None` if it has no entries and lacks the term of what was before them.
+    /// Returns the position of the end of the log, or `None` if the log has no entries and `before_term` is unknown.
     pub(super) fn last(&self) -> Option<Position> {
         let before = || self.before_term.map(|term| Position { index: self.before, term });
         self.entries.last().map(Entry::position).or_else(before)
     }
 
-    /// Starts with a segment that is not the log's first one, from the preface of its first frame. Returns whether that
-    /// frame is valid as such.
+    /// Initializes the replay of a log whose leading segments were removed. `preface` comes from the first remaining
+    /// frame. Returns whether the preface is valid for a segment's first frame.
     pub(super) fn begin(&mut self, preface: &Preface) -> bool {
         let (Some(_), Some(base), Some(end)) = (preface.hard_state, preface.base, preface.end) else { return false };
         self.base = base;
@@ -75,7 +77,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Records that a snapshot includes everything up to `base`.
+    /// Records that a snapshot covers everything up to `base`.
     fn cover(&mut self, base: Position) -> Result<(), Problem> {
         if base == self.base {
             return Ok(());
@@ -85,19 +87,19 @@ impl Replay {
         }
         self.base = base;
         if base.index < self.before && self.first_term() >= Some(base.term) {
-            // The log was compacted further than that already.
+            // The log has already been compacted beyond this base.
             return Ok(());
         }
         self.continue_from(base);
         Ok(())
     }
 
-    /// Drops everything up to `position`, or all entries if the log does not continue from there. Returns whether it
-    /// does.
+    /// Drops the entries up to `position`, or all entries if the log does not continue from `position`. Returns whether
+    /// the log continues from it.
     fn continue_from(&mut self, position: Position) -> bool {
         let follows = if position.index == self.before {
-            // An entry of this term or a later one, whose leader had everything that was committed, follows what was
-            // committed in this term (leader completeness, thesis 3.6.3).
+            // The leader of this term or a later term had all committed entries. That leader's entries therefore follow
+            // the entries committed in this term (leader completeness, thesis 3.6.3).
             self.before_term.map_or_else(|| self.first_term() >= Some(position.term), |term| term == position.term)
         } else {
             self.at(position.index).is_some_and(|entry| entry.term == position.term)
@@ -112,7 +114,7 @@ impl Replay {
         follows
     }
 
-    /// Truncates the entries from `index` on.
+    /// Removes the entries from `index` onward.
     fn truncate(&mut self, index: Index) -> Result<(), Problem> {
         if index <= self.base.index {
             return Err(Problem::EntryIndex { last: self.base.index, found: index });
@@ -126,7 +128,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Checks that `entry` can be the next one.
+    /// Checks that `entry` can follow the last entry.
     fn check_order(&self, entry: &Entry) -> Result<(), Problem> {
         let (index, term) = self
             .entries
@@ -141,20 +143,20 @@ impl Replay {
         Ok(())
     }
 
-    /// Drops the entries that `snapshot`, the newest one, includes.
+    /// Drops the entries that `snapshot` covers. `snapshot` is the position of the newest snapshot.
     pub(super) fn apply_snapshot(&mut self, snapshot: Position) -> Result<Fit, Problem> {
         let contradicts = snapshot.index == self.base.index && snapshot.term != self.base.term;
         if snapshot.index < self.before || contradicts {
             return Err(self.gap());
         }
-        // A leader of the snapshot's term had sent it, and this server may not have recorded that term yet.
+        // The snapshot may come from a leader whose term this server had not yet persisted.
         if self.hard_state.term < snapshot.term {
             self.hard_state = HardState { term: snapshot.term, vote: None, ..self.hard_state };
         }
         Ok(if self.continue_from(snapshot) { Fit::Follows } else { Fit::Replaced })
     }
 
-    /// Checks that the log is complete without a snapshot: then it must begin at its beginning.
+    /// Checks that the log is complete without a snapshot. Such a log must start at the first index.
     pub(super) fn check_complete(&self) -> Result<(), Problem> {
         if self.base == Position::START && self.before == Index(0) { Ok(()) } else { Err(self.gap()) }
     }
@@ -164,7 +166,7 @@ impl Replay {
         Problem::NeedsSnapshot { up_to: self.before, named }
     }
 
-    /// Returns the lowest known term of the log's entries; `None` if there is none.
+    /// Returns the lowest known term in the log, or `None` if no term is known.
     fn first_term(&self) -> Option<Term> {
         self.before_term.or_else(|| self.entries.first().map(|entry| entry.term))
     }
@@ -173,7 +175,7 @@ impl Replay {
         if index <= self.before { None } else { self.entries.get(self.position_of(index)) }
     }
 
-    /// Returns the position in `entries` of the entry with this index, existing or not.
+    /// Returns the offset in `entries` that corresponds to `index`, clamped to the length of `entries`.
     fn position_of(&self, index: Index) -> usize {
         let position = index.0.saturating_sub(self.before.next().0);
         usize::try_from(position).unwrap_or(usize::MAX).min(self.entries.len())
@@ -195,15 +197,15 @@ mod tests {
         (from..).zip(terms).map(entry).collect()
     }
 
-    fn says(base: Option<Position>) -> Preface {
+    fn preface_with(base: Option<Position>) -> Preface {
         let hard_state = HardState { term: Term(9), ..HardState::default() };
         Preface { hard_state: Some(hard_state), base, end: None }
     }
 
-    /// A log whose first segments are gone: they ended with `end`.
-    fn cut_log(base: Position, end: Position) -> Replay {
+    /// Returns a log whose leading segments have been removed. The removed part ended at `end`.
+    fn compacted_log(base: Position, end: Position) -> Replay {
         let mut replay = Replay::default();
-        assert!(replay.begin(&Preface { end: Some(end), ..says(Some(base)) }));
+        assert!(replay.begin(&Preface { end: Some(end), ..preface_with(Some(base)) }));
         replay
     }
 
@@ -212,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn base_drops_contradicting_entries() {
+    fn base_drops_conflicting_entries() {
         for (base, kept) in [
             (position(2, 1), vec![(3, 2), (4, 2)]),
             (position(4, 2), vec![]),
@@ -220,56 +222,59 @@ mod tests {
             (position(9, 3), vec![]),
         ] {
             let mut replay = Replay::default();
-            replay.apply(&says(None), entries(1, &[1, 1, 2, 2])).unwrap();
-            replay.apply(&says(Some(base)), Vec::new()).unwrap();
+            replay.apply(&preface_with(None), entries(1, &[1, 1, 2, 2])).unwrap();
+            replay.apply(&preface_with(Some(base)), Vec::new()).unwrap();
             assert_eq!(found(&replay), kept, "{base}");
             let next = replay.last().unwrap().index.0 + 1;
-            replay.apply(&says(Some(base)), entries(next, &[3])).unwrap();
+            replay.apply(&preface_with(Some(base)), entries(next, &[3])).unwrap();
             assert_eq!(found(&replay).len(), kept.len() + 1, "what is said again changes nothing");
-            assert!(replay.apply(&says(None), entries(base.index.0, &[9])).is_err(), "{base} cannot be replaced");
+            assert!(
+                replay.apply(&preface_with(None), entries(base.index.0, &[9])).is_err(),
+                "{base} cannot be replaced"
+            );
         }
     }
 
     #[test]
-    fn base_never_goes_back() {
+    fn base_never_decreases() {
         let mut replay = Replay::default();
-        replay.apply(&says(Some(position(5, 3))), Vec::new()).unwrap();
+        replay.apply(&preface_with(Some(position(5, 3))), Vec::new()).unwrap();
         for base in [position(4, 3), position(5, 4), position(6, 2)] {
-            let refused = replay.apply(&says(Some(base)), Vec::new());
+            let refused = replay.apply(&preface_with(Some(base)), Vec::new());
             assert_eq!(refused, Err(Problem::Base { last: position(5, 3), found: base }));
         }
     }
 
     #[test]
     fn compacted_log_continues_or_replaces() {
-        let mut replay = cut_log(Position::START, position(10, 2));
-        replay.apply(&says(None), entries(11, &[2])).unwrap();
-        replay.apply(&says(None), entries(8, &[3, 3])).unwrap();
+        let mut replay = compacted_log(Position::START, position(10, 2));
+        replay.apply(&preface_with(None), entries(11, &[2])).unwrap();
+        replay.apply(&preface_with(None), entries(8, &[3, 3])).unwrap();
         assert_eq!(found(&replay), [(8, 3), (9, 3)]);
         let named = None;
         assert_eq!(replay.apply_snapshot(position(6, 1)), Err(Problem::NeedsSnapshot { up_to: Index(7), named }));
         assert_eq!(replay.apply_snapshot(position(7, 2)), Ok(Fit::Follows));
 
-        let mut gap = cut_log(Position::START, position(10, 2));
-        assert!(gap.apply(&says(None), entries(12, &[2])).is_err());
-        let mut nothing = cut_log(Position::START, position(10, 2));
+        let mut gap = compacted_log(Position::START, position(10, 2));
+        assert!(gap.apply(&preface_with(None), entries(12, &[2])).is_err());
+        let mut nothing = compacted_log(Position::START, position(10, 2));
         assert_eq!(nothing.apply_snapshot(position(9, 2)), Err(Problem::NeedsSnapshot { up_to: Index(10), named }));
         assert_eq!(nothing.apply_snapshot(position(10, 2)), Ok(Fit::Follows));
-        assert!(!Replay::default().begin(&says(Some(Position::START))), "the end is not said");
+        assert!(!Replay::default().begin(&preface_with(Some(Position::START))), "the end is not said");
     }
 
     #[test]
     fn compacted_log_is_matched_to_snapshot_by_term() {
         for (term, fit) in [(3, Fit::Follows), (2, Fit::Follows), (1, Fit::Replaced)] {
-            let mut replay = cut_log(Position::START, position(10, 1));
-            replay.apply(&says(None), entries(8, &[term])).unwrap();
+            let mut replay = compacted_log(Position::START, position(10, 1));
+            replay.apply(&preface_with(None), entries(8, &[term])).unwrap();
             assert_eq!(replay.apply_snapshot(position(7, 2)), Ok(fit), "term {term}");
         }
-        // A base that lies in what is gone is as good as said before, or contradicts all that is left.
+        // A base inside the removed part either has no effect or conflicts with all remaining entries.
         for (term, kept) in [(2, vec![(11, 2)]), (3, vec![])] {
-            let mut replay = cut_log(Position::START, position(10, 2));
-            replay.apply(&says(None), entries(11, &[2])).unwrap();
-            replay.apply(&says(Some(position(5, term))), Vec::new()).unwrap();
+            let mut replay = compacted_log(Position::START, position(10, 2));
+            replay.apply(&preface_with(None), entries(11, &[2])).unwrap();
+            replay.apply(&preface_with(Some(position(5, term))), Vec::new()).unwrap();
             assert_eq!(found(&replay), kept, "term {term}");
         }
     }

@@ -1,4 +1,4 @@
-//! Writes Raft's state and entries to the log's files, and reserves space for them.
+//! Writes Raft's hard state and entries to the log's segments, and reserves disk space for them.
 
 use std::collections::VecDeque;
 
@@ -13,20 +13,21 @@ use crate::protocol::Protocol;
 use crate::raft::{Entry, HardState, Position};
 use crate::time::Instant;
 
-/// The maximum size of a frame without its entries: header, hard state, base, end, padding, and a segment's header.
+/// The maximum size of a frame, not counting its entries. This overhead consists of the frame header, hard state, base,
+/// end, padding and a segment header.
 const OVERHEAD_BYTES: u64 = 192;
 
-/// The unit of reservations: file systems allocate whole blocks anyway.
+/// The granularity of reservations. It matches the block size of file systems, which allocate whole blocks anyway.
 const BLOCK_BYTES: u64 = 4096;
 
-/// The writer of the log.
+/// The log writer, which turns Raft's state into file operations.
 ///
 /// Invariants:
-/// - `stable <= last_seq`, and neither goes back.
-/// - A file for a segment after the current one exists, or was requested, only if `stable` has reached
-///   `current.first_seq`: recovery relies on it.
-/// - The first frame of every segment has the state of the log, so that the segments before it can be removed.
-/// - Space in the next segment is requested only when the current one is reserved to its end.
+/// - `stable <= last_seq`, and neither decreases.
+/// - The next segment's file exists or has been requested only if `stable` has reached `current.first_seq`. Recovery
+///   relies on this.
+/// - The first frame of every segment contains the log's state, so that earlier segments can be removed.
+/// - Space in the next segment is requested only after the current segment is fully reserved.
 #[derive(Debug)]
 pub struct Writer {
     options: Options,
@@ -42,14 +43,14 @@ pub struct Writer {
     /// Whether the next write must record the base.
     needs_base: bool,
     policy: PreallocationPolicy,
-    /// The reservation that was requested and not yet answered.
+    /// The outstanding reservation request.
     pending: Option<PendingReservation>,
-    /// The extents of the log after the writes by which its last file got longer, or another one began. The first may be
-    /// durable, the others are not known to be.
+    /// The recent extents of the log. An extent is added after each write that grows the last file or starts a new
+    /// file. Only the first extent in the queue can be known to be durable.
     extents: VecDeque<Extent>,
-    /// The extent that was returned last.
+    /// The extent that `poll_extent` last returned.
     last_extent: Extent,
-    /// The newest version of the protocol that the log may need.
+    /// The newest protocol version that may be needed to read the log.
     protocol: Protocol,
 }
 
@@ -57,25 +58,27 @@ pub struct Writer {
 struct PendingReservation {
     file: FileName,
     size: u64,
-    /// Whether it covers all that is wanted, and not only what fits into the segment.
+    /// Whether the request is for the full desired amount. It is `false` if the request was reduced to fit into the
+    /// segment.
     whole: bool,
 }
 
 impl Writer {
-    /// Returns a writer that continues where recovery ended, once the repairs are durable.
+    /// Creates a writer that continues where recovery ended. The recovery's repairs must already be durable.
     #[must_use]
     pub fn new(recovered: &Recovered) -> Self {
         Self::with_options(recovered, Options::default())
     }
 
-    /// Returns a writer with other sizes than the default; see [`new`](Self::new).
+    /// Like [`new`](Self::new), but with custom segment and reservation sizes.
     #[must_use]
     pub fn with_options(recovered: &Recovered, options: Options) -> Self {
         let LogEnd { last_seq, current, next_reserved, old, state } = recovered.end.clone();
         let needs_base = recovered.needs_base;
         let policy = PreallocationPolicy::new(&options);
         let stable = last_seq;
-        // Until the next write, which may be long after, nothing else would tell how far the log reached.
+        // Start with the recovered extent. Otherwise no extent would be reported until the next write, which may be
+        // much later.
         let Segment { number: segment, used, reserved, .. } = current;
         let protocol = current.protocol;
         let found = Extent { segment, bytes: reserved.max(used), seq: last_seq };
@@ -96,19 +99,19 @@ impl Writer {
         }
     }
 
-    /// Marks the log as one with commands that need this version of the protocol, from the next write on: a build that does not know it
-    /// refuses the log then, and does not stumble over a command.
+    /// Records that the log's commands require `protocol`, starting with the next write. A build that does not support
+    /// this version then rejects the whole log, instead of failing on an individual command.
     pub fn raise(&mut self, protocol: Protocol) {
         self.protocol = self.protocol.max(protocol);
     }
 
-    /// Returns the last write; after recovery, the last durable one.
+    /// Returns the sequence number of the last write. Directly after recovery, this is the last durable write.
     #[must_use]
     pub fn last_seq(&self) -> WriteSeq {
         self.last_seq
     }
 
-    /// Returns the full segments, the oldest first.
+    /// Returns the full segments, oldest first.
     #[must_use]
     pub fn old_segments(&self) -> &[OldSegment] {
         &self.old
@@ -117,10 +120,10 @@ impl Writer {
     /// Records that all writes up to `stable` are durable.
     ///
     /// Call this method even if there is nothing to write. The writer reserves the next segment only after a write in
-    /// the current segment is durable, and the next write may be waiting for that [space](Self::has_room).
+    /// the current segment is durable. The next write may be waiting for that [space](Self::has_room).
     ///
     /// # Panics
-    /// Panics if `stable` was never written.
+    /// Panics if `stable` is greater than the last write.
     pub fn handle_persisted(&mut self, stable: WriteSeq) {
         assert!(
             stable <= self.last_seq,
@@ -130,17 +133,21 @@ impl Writer {
         self.stable = self.stable.max(stable);
     }
 
-    /// Returns the next write: a new hard state, a snapshot that replaces the log up to `base`, entries that replace
-    /// all from the first one's index on, or several of these, in this order. `stable` is the highest write that is
-    /// known to be durable.
+    /// Builds the next write. `stable` is the highest write that is known to be durable. The write has three optional
+    /// parts, which are replayed in this order:
     ///
-    /// `base` is for snapshots from a leader: it invalidates the log up to there, or all of it if the log does not hold
-    /// just that entry. The snapshot must be durable. A snapshot that was taken of this very log needs no record in it:
-    /// [`discard`](Self::discard) is enough, and the rest of the log still fits an older snapshot if the newer one
-    /// turns out to be damaged.
+    /// - A new hard state.
+    /// - A snapshot that replaces the log up to `base`.
+    /// - Entries that replace the log from their first index onward.
+    ///
+    /// Pass `base` only for a durable snapshot that was received from the leader. The base invalidates the log up to
+    /// its position. If the log does not contain that exact position, the base invalidates the whole log.
+    ///
+    /// A local snapshot needs no record in the log, only a call to [`discard`](Self::discard). The remaining log then
+    /// still matches the previous snapshot, which is the fallback if the new snapshot turns out to be corrupt.
     ///
     /// # Panics
-    /// Panics if `stable` was never written.
+    /// Panics if `stable` is greater than the last write.
     #[must_use]
     pub fn write(
         &mut self,
@@ -170,7 +177,8 @@ impl Writer {
             header.encode(&mut bytes[..HEADER_BYTES]);
             (0, Vec::new())
         } else if is_outdated {
-            // Before the write that needs it. A header lies within a sector.
+            // Update the segment header before the frame that requires the new version. The header fits in one sector,
+            // so the update is atomic.
             let mut bytes = vec![0; HEADER_BYTES];
             header.encode(&mut bytes);
             (HEADER_BYTES, vec![FileOp::Write { file: segment.name(), offset: 0, bytes: bytes.into() }])
@@ -193,10 +201,10 @@ impl Writer {
         write
     }
 
-    /// Returns the durable extent of the log if there is more of it than at the last call that returned one. `stable` is the highest
+    /// Returns the durable extent of the log, if the extent has grown since the last call. `stable` is the highest
     /// write that is known to be durable.
     pub fn poll_extent(&mut self, stable: WriteSeq) -> Option<Extent> {
-        // A sync makes the length of a file durable together with the data.
+        // A sync makes a file's length durable together with its data.
         while self.extents.get(1).is_some_and(|next| next.seq <= stable) {
             self.extents.pop_front();
         }
@@ -205,8 +213,8 @@ impl Writer {
         (std::mem::replace(&mut self.last_extent, extent) != extent).then_some(extent)
     }
 
-    /// Updates the state of the log with a write. Returns the write's preface: as the first frame of a segment, and
-    /// otherwise.
+    /// Applies a write to the log's state, and returns two alternative prefaces for its frame. Use the first preface if
+    /// the frame starts a segment, and the second otherwise.
     fn record(
         &mut self,
         hard_state: Option<HardState>,
@@ -222,14 +230,17 @@ impl Writer {
         let LogState { hard_state: latest, base: current, end } = *state;
         state.end = entries.last().map_or(end, Entry::position);
         let first = Preface { hard_state: Some(latest), base: Some(current), end: Some(end) };
-        // The missing base may come with a term that the log does not have.
+        // Write the hard state along with the missing base, whose term may not be in the log yet.
         let hard_state = hard_state.or(missing_base.map(|_| latest));
         (first, Preface { hard_state, base: base.or(missing_base), end: None })
     }
 
-    /// Compacts the log: returns the removal of the full segments whose entries all lie at or before `up_to`, the end
-    /// of a durable snapshot. The oldest comes first, and no removal may overtake the previous one. A later call may
-    /// return more, as a segment stays until the first write of the next one is known to be durable.
+    /// Returns the operations that remove obsolete segments. `up_to` is the last index of a durable snapshot. A full
+    /// segment is obsolete if it has no entries after `up_to`. The removals must be performed in the returned order,
+    /// which is oldest first.
+    ///
+    /// A later call may return more removals, because a segment is kept until the first write of the next segment is
+    /// known to be durable.
     #[must_use]
     pub fn discard(&mut self, up_to: Index) -> Vec<FileOp> {
         let is_next_durable = self.current.used > 0 && self.stable >= self.current.first_seq;
@@ -250,30 +261,32 @@ impl Writer {
         self.old.push(OldSegment { number: full.number, last_index: full.last_index });
     }
 
-    /// Returns whether a file may exist for the segment after the current one: only when a write in this one is known
-    /// to be durable. Otherwise a crash might lose this file but not the next one.
+    /// Returns whether the next segment's file may be created. The current segment must first contain a durable write.
+    /// Otherwise a crash could lose the current file but keep the next one.
     fn may_have_next(&self) -> bool {
         self.current.used > 0 && self.stable >= self.current.first_seq
     }
 
-    /// Returns whether the disk has room for a write with entries of this size. As long as the disk has refused no
-    /// reservation, it has. Once it has refused one, only reserved space counts, without the part for writes that Raft
-    /// must make in any case. Those need not ask.
+    /// Returns whether the disk has space for a write with `bytes` bytes of entries.
+    ///
+    /// The result is always `true` until the disk refuses a reservation. After that, the write must fit into the
+    /// reserved space, excluding the emergency space. The emergency space is for writes that Raft must always make, and
+    /// those writes skip this check.
     #[must_use]
     pub fn has_room(&self, bytes: usize) -> bool {
         let needed = (bytes as u64).saturating_add(OVERHEAD_BYTES + self.options.emergency_bytes);
         !self.policy.is_cautious() || needed <= self.ahead_in_current() || needed <= self.ahead_in_next()
     }
 
-    /// Returns whether the disk refused even the smallest reservation. A write that needs more than the little that is
-    /// left may be without [room](Self::has_room) before that.
+    /// Returns whether the disk refused even the smallest reservation. [`has_room`](Self::has_room) can reject a large
+    /// write even while this method returns `false`.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.policy.is_full()
     }
 
-    /// Returns the reserved space in the current segment. What lies beyond the size of a segment is of no use, as the
-    /// log continues in the next one.
+    /// Returns the unused reserved space in the current segment. Space beyond the maximum segment size does not count,
+    /// because the log continues in the next segment.
     fn ahead_in_current(&self) -> u64 {
         self.current.reserved.min(self.options.segment_bytes).saturating_sub(self.current.used)
     }
@@ -286,9 +299,11 @@ impl Writer {
         self.ahead_in_current() + self.ahead_in_next()
     }
 
-    /// Returns a file and the size up to which to reserve space for it now. At most one request is open. To be called
-    /// after every write, every answer, every call of [`handle_persisted`](Self::handle_persisted), and when
-    /// [`poll_timeout`](Self::poll_timeout) says.
+    /// Returns the next reservation to request, as a file name and the desired file size. At most one request is
+    /// outstanding.
+    ///
+    /// Call this after every write, after every reservation result, after every call to
+    /// [`handle_persisted`](Self::handle_persisted), and at the time that [`poll_timeout`](Self::poll_timeout) returns.
     pub fn poll_reserve(&mut self, now: Instant) -> Option<(FileName, u64)> {
         if !self.may_reserve() {
             return None;
@@ -305,7 +320,7 @@ impl Writer {
         let whole = in_next || size <= self.options.segment_bytes;
         let size = size.min(self.options.segment_bytes);
         if size <= reserved {
-            // More than two segments are never reserved.
+            // Both segments are already reserved as far as needed, and a third is never reserved.
             self.policy.granted(now, true);
             return None;
         }
@@ -313,7 +328,8 @@ impl Writer {
         Some((file, size))
     }
 
-    /// Handles the answer to a request of [`poll_reserve`](Self::poll_reserve). Ignores anything else.
+    /// Handles the result of a request from [`poll_reserve`](Self::poll_reserve). A result that does not match the
+    /// outstanding request is ignored.
     pub fn handle_reserved(&mut self, now: Instant, file: &str, size: u64, granted: bool) {
         let Some(pending) = self.pending.take_if(|pending| pending.file == file && pending.size == size) else {
             return;
@@ -321,7 +337,7 @@ impl Writer {
         if !granted {
             return self.policy.refused(now, self.ahead());
         }
-        // The log may have gone on to the next segment in the meantime, even past it.
+        // In the meantime, the log may have advanced to the next segment or beyond.
         if file == self.current.name() {
             self.current.reserved = self.current.reserved.max(size);
         } else if file == format::segment_name(self.current.number + 1) {
@@ -330,14 +346,15 @@ impl Writer {
         self.policy.granted(now, pending.whole);
     }
 
-    /// Returns when to call [`poll_reserve`](Self::poll_reserve) again though nothing else happened.
+    /// Returns when [`poll_reserve`](Self::poll_reserve) must be called again, even if there is no other input.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
-        // If no reservation may be requested, an answer or a durable write comes first.
+        // While no reservation may be requested, the writer is waiting for a result or a durable write and needs no
+        // timeout.
         if self.may_reserve() { self.policy.retry_at() } else { None }
     }
 
-    /// Returns whether a reservation may be requested: none is open, and there is a segment to request it for.
+    /// Returns whether a reservation may be requested: no request is outstanding, and there is a segment that can grow.
     fn may_reserve(&self) -> bool {
         self.pending.is_none() && (!self.is_current_reserved() || self.may_have_next())
     }
@@ -347,8 +364,9 @@ impl Writer {
     }
 }
 
-/// Encodes a frame's body behind room for the headers. Room for a segment's header comes first; it is left out if the
-/// segment has one. Header and frame are written as one piece, so that they share the fate of their sector.
+/// Encodes a frame's body, and leaves space in front of it for a segment header and a frame header. If the segment
+/// already has a header, the caller drops the space for that header. Both headers go into a single write, so a crash
+/// keeps or loses them together.
 fn encode(preface: &Preface, entries: &[Entry]) -> Vec<u8> {
     let size: usize = entries.iter().map(Entry::size).sum();
     let mut bytes = Vec::with_capacity(size + OVERHEAD_BYTES as usize);
@@ -379,7 +397,7 @@ mod tests {
         entries.iter().map(Entry::size).sum()
     }
 
-    /// Answers all reservations until there is no more to ask.
+    /// Answers the writer's reservation requests with `disk` until there are no more requests.
     fn answer(writer: &mut Writer, now: Instant, mut disk: impl FnMut(&str, u64) -> bool) {
         while let Some((file, size)) = writer.poll_reserve(now) {
             let granted = disk(&file, size);
@@ -388,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn one_reservation_is_open_at_a_time() {
+    fn only_one_reservation_is_outstanding() {
         let (mut writer, now) = (writer(), Instant::ZERO);
         assert!(writer.has_room(600 << 10), "nothing was refused");
         let (file, size) = writer.poll_reserve(now).unwrap();
@@ -406,7 +424,7 @@ mod tests {
         let (mut writer, mut now) = (writer(), Instant::ZERO);
         let mut disk_bytes = 2 * MIB;
         answer(&mut writer, now, |_, size| size <= disk_bytes);
-        // Written until the writer says stop, 10 KiB at a time.
+        // Write 10 KiB at a time until the writer reports that there is no space.
         let mut next = 1;
         loop {
             let batch = entries(next, 1, 10 << 10);
@@ -421,14 +439,14 @@ mod tests {
             answer(&mut writer, now, |_, size| size <= disk_bytes);
         }
         assert!(next > 150, "only {next} entries fitted");
-        // Then terms and votes still fit, hundreds of them.
+        // Hundreds of term and vote updates still fit.
         for term in 1..300 {
             let state = HardState { term: Term(term), ..HardState::default() };
             let stable = writer.last_seq();
             let _ = writer.write(stable, Some(state), None, &[]);
         }
         assert!(writer.current.used <= disk_bytes);
-        // Asked again every second until there is room.
+        // The writer retries every second until there is space.
         for _ in 0..3 {
             now = writer.poll_timeout().expect("it asks again");
             answer(&mut writer, now, |_, size| size <= disk_bytes);
@@ -459,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn extent_holds_what_is_durable_and_nothing_else() {
+    fn extent_covers_exactly_the_durable_writes() {
         let options = Options { segment_bytes: 8192, first_quantum: 4096, min_quantum: 4096, ..Options::default() };
         let mut writer = Writer::with_options(&Recovered::default(), options);
         let mut reached = vec![Extent::default()];
@@ -469,7 +487,7 @@ mod tests {
             let Segment { number: segment, reserved: bytes, .. } = writer.current;
             reached.push(Extent { segment, bytes, seq: WriteSeq(n) });
             if n % 3 == 0 {
-                // The disk confirms some writes while later ones are on their way.
+                // The disk confirms some writes while later writes are still in flight.
                 let (stable, last) = (WriteSeq(n - 1), reached[n as usize - 1]);
                 assert_eq!(writer.poll_extent(stable), Some(last), "write {stable} of {n}");
                 assert_eq!(writer.poll_extent(stable), None, "nothing new");
@@ -492,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn segment_is_removed_once_covered_and_succeeded() {
+    fn segment_is_removed_once_covered_and_the_next_is_durable() {
         let options = Options { segment_bytes: 8192, ..Options::default() };
         let mut writer = Writer::with_options(&Recovered::default(), options);
         for n in 1..=9 {
@@ -505,7 +523,7 @@ mod tests {
         let remove = |number| FileOp::Remove { file: format::segment_name(number) };
         assert_eq!(writer.discard(Index(5)), [remove(1)]);
         assert_eq!(writer.old_segments().len(), 1);
-        // The third segment's first write, the seventh, is on disk; so the second goes.
+        // Write 7, the first in the third segment, is durable, so the second segment can be removed.
         assert_eq!(writer.discard(Index(9)), [remove(2)]);
         let stable = writer.last_seq();
         let _ = writer.write(stable, None, None, &entries(10, 1, 2000));

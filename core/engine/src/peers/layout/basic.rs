@@ -1,4 +1,5 @@
-//! Numbers, texts and lists. Whole numbers take one byte below 251; else a byte that tells the size, and the number in little endian.
+//! The layout of numbers, strings and collections. An integer below 251 takes one byte. A larger integer is a marker
+//! byte that gives its size, followed by the value in little endian.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -43,7 +44,7 @@ impl Layout for u64 {
     }
 }
 
-/// Implements [`Layout`] for smaller numbers, as that of a `u64`.
+/// Implements [`Layout`] for narrower integers by encoding them as `u64`.
 macro_rules! narrower {
     ($($type:ty),+) => {$(
         impl Layout for $type {
@@ -60,7 +61,7 @@ macro_rules! narrower {
 
 narrower!(u16, u32, usize);
 
-/// Small numbers of either sign take few bytes: 0, -1, 1, -2 become 0, 1, 2, 3.
+/// Uses zigzag encoding, so that small numbers of either sign are short: 0, -1, 1, -2 become 0, 1, 2, 3.
 impl Layout for i64 {
     fn write(&self, out: &mut Writer) {
         ((self << 1) ^ (self >> 63)).cast_unsigned().write(out);
@@ -277,7 +278,7 @@ impl<A: Layout, B: Layout> Layout for (A, B) {
     }
 }
 
-/// Implements [`Layout`] for pointers, as that of what they point to.
+/// Implements [`Layout`] for smart pointers by encoding the value that they point to.
 macro_rules! pointers {
     ($($pointer:ident),+) => {$(
         impl<T: Layout> Layout for $pointer<T> {

@@ -1,4 +1,4 @@
-//! The reads of change streams and their results.
+//! The layout of change stream requests and results.
 
 use super::{enums, structs};
 use crate::api::changes::{

@@ -1,4 +1,4 @@
-//! Requests and results of key history. All of them appear only inside variants of protocol 10.
+//! The layout of key history requests and results. These types appear only inside variants that protocol 10 added.
 
 use super::{enums, structs};
 use crate::api::history;

@@ -1,4 +1,4 @@
-//! Messages between agents.
+//! The layout of the messages between agents.
 
 use super::{Invalid, Layout, Reader, Writer, enums, structs};
 use crate::id::{CallId, Index, LamportTime, PeerId, Round, RunId, SessionId, Term};

@@ -1,29 +1,30 @@
-//! How the bytes of messages and commands are laid out, apart from the types of the API: these can be renamed and rearranged, and agents of
-//! neighbouring releases still understand each other.
+//! The binary layout of messages and commands. The layout is defined separately from the API types. Those types can
+//! therefore be renamed and rearranged without breaking compatibility between adjacent releases.
 //!
-//! Each type has one row in a table: its fields in their order, or its variants with their numbers. What exists in a version never changes
-//! its place. What a later version adds stands behind that version:
+//! Each type's layout is defined by one row in a macro table. The row lists a struct's fields in order, or an enum's
+//! variants with their numbers. Existing fields and variants never move. Each addition is listed after the protocol
+//! version that introduced it:
 //!
 //! ```text
 //! prepared::Service { service, failover, only_passing, near, tags; V8: node_meta }
 //! ```
 //!
-//! So a field that has no row does not compile, and a row that has changed fails the tests that compare encoded samples
-//! (`samples/frames-7.txt` and its neighbours).
+//! A field that is missing from its row causes a compile error. A changed row fails the tests that compare the encoding
+//! with stored samples, such as `samples/frames-7.txt`.
 //!
-//! A [`Writer`] leaves out what its version has no place for, and says so if that was anything but the default. A [`Reader`] fills it in with
-//! the default.
+//! A [`Writer`] omits the fields that its version cannot represent, and reports whether any omitted field had a
+//! non-default value. A [`Reader`] fills in such fields with their defaults.
 //!
 //! | subject | file |
 //! |---|---|
-//! | numbers, texts, lists | `basic.rs` |
-//! | messages between agents, raft's included | `messages.rs` |
+//! | numbers, strings, lists | `basic.rs` |
+//! | messages between agents, including raft's | `messages.rs` |
 //! | requests | `requests.rs` |
 //! | responses and errors | `responses.rs` |
-//! | what both speak of: nodes, services, sessions, tokens | `records.rs` |
+//! | shared records: nodes, services, sessions, tokens | `records.rs` |
 //! | requests and results of key history | `history.rs` |
 //!
-//! The rows of the log's commands are in `store/layout.rs`.
+//! The rows for the log's commands are in `store/layout.rs`.
 
 mod basic;
 mod changes;
@@ -38,43 +39,44 @@ mod tests;
 use crate::api::Request;
 use crate::protocol::Protocol;
 
-/// The error for bytes that are no value of the expected type.
+/// The error for bytes that do not encode a value of the expected type.
 pub(crate) use lictor_base::codec::Invalid;
 
-/// A type with a layout.
+/// A type with a versioned binary encoding.
 pub(crate) trait Layout: Sized {
-    /// Appends the value.
+    /// Appends the encoded value to `out`.
     fn write(&self, out: &mut Writer);
 
-    /// Reads a value from the beginning of `input`. Its memory grows with the bytes that are there, whatever length they claim.
+    /// Reads a value from the start of `input`. Memory use is proportional to the size of the input, even if the input
+    /// declares larger lengths.
     fn read(input: &mut Reader<'_>) -> Result<Self, Invalid>;
 }
 
-/// The destination of values, in one version.
+/// Encodes values in a given protocol version.
 #[derive(Debug)]
 pub(crate) struct Writer {
     bytes: Vec<u8>,
     version: Protocol,
-    /// The version that would have a place for all that was left out.
+    /// The minimum protocol version needed to encode the data that was omitted.
     lacks: Option<Protocol>,
-    /// Whether something without a place was a variant: then the bytes mean nothing.
+    /// Whether an unsupported variant was written, which makes the output unusable.
     is_broken: bool,
-    /// Whether bytes are dropped: then only `lacks` counts.
+    /// Whether this is a dry run, which discards the output and only computes `lacks`.
     is_dry: bool,
 }
 
-/// A value in one version.
+/// A value encoded in a given protocol version.
 #[derive(Debug)]
 pub(crate) struct Written {
     pub(crate) bytes: Vec<u8>,
-    /// The version that would have a place for all that was left out, if anything was.
+    /// The minimum protocol version needed to encode the data that was omitted, or `None` if nothing was omitted.
     pub(crate) lacks: Option<Protocol>,
-    /// Whether the version has no place for the value at all.
+    /// Whether the chosen protocol version cannot represent the value at all.
     pub(crate) is_broken: bool,
 }
 
 impl Writer {
-    /// Returns a writer that appends to `bytes`.
+    /// Creates a writer that appends to `bytes`.
     pub(crate) const fn new(bytes: Vec<u8>, version: Protocol) -> Self {
         Self { bytes, version, lacks: None, is_broken: false, is_dry: false }
     }
@@ -84,23 +86,24 @@ impl Writer {
         Written { bytes, lacks, is_broken }
     }
 
+    #[inline]
     fn put(&mut self, bytes: &[u8]) {
         if !self.is_dry {
             self.bytes.extend_from_slice(bytes);
         }
     }
 
-    /// Writes a field that exists since a version.
+    /// Writes a field that was added in version `since`.
     pub(crate) fn later<T: Layout + Default + PartialEq>(&mut self, since: Protocol, value: &T) {
         if self.version >= since {
             value.write(self);
         } else if *value != T::default() {
-            // The value may have fields of an even later version.
+            // The value may itself contain fields from an even later version.
             self.miss(since.max(needed(value)));
         }
     }
 
-    /// Writes the number of a variant that exists since a version.
+    /// Writes the number of a variant that was added in version `since`.
     pub(crate) fn variant(&mut self, since: Protocol, number: u32) {
         if self.version < since {
             self.miss(since);
@@ -109,7 +112,7 @@ impl Writer {
         number.write(self);
     }
 
-    /// Notes a variant that is never sent.
+    /// Marks the output as unusable, because the value contains a variant that is never sent.
     pub(crate) const fn local_variant(&mut self) {
         self.is_broken = true;
     }
@@ -119,7 +122,7 @@ impl Writer {
     }
 }
 
-/// The rest of the bytes, which were written in one version.
+/// Decodes values that were encoded in a given protocol version.
 #[derive(Debug)]
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
@@ -144,13 +147,14 @@ impl<'a> Reader<'a> {
         u32::read(&mut Self { rest: self.rest, version: self.version })
     }
 
-    /// Reads a field that exists since a version.
+    /// Reads a field that was added in version `since`. Returns the field's default if the input was encoded in an
+    /// older version.
     pub(crate) fn later<T: Layout + Default>(&mut self, since: Protocol) -> Result<T, Invalid> {
         if self.version >= since { T::read(self) } else { Ok(T::default()) }
     }
 }
 
-/// Returns the oldest version that has a place for all of a value.
+/// Returns the oldest protocol version that can fully represent `value`.
 pub(crate) fn needed(value: &impl Layout) -> Protocol {
     let mut writer = Writer { is_dry: true, ..Writer::new(Vec::new(), Protocol::default()) };
     value.write(&mut writer);
@@ -158,24 +162,25 @@ pub(crate) fn needed(value: &impl Layout) -> Protocol {
 }
 
 impl Protocol {
-    /// Returns the oldest version that has a place for a request.
+    /// Returns the oldest protocol version that can fully represent `request`.
     #[must_use]
     pub fn needed_by(request: &Request) -> Self {
         needed(request)
     }
 }
 
-/// Reads a value that fills `bytes` exactly.
+/// Decodes a value that occupies all of `bytes`.
 ///
 /// # Errors
-/// If the bytes are not such a value in this version, or more follow it.
+/// Fails if the bytes are not a valid value in this version, or if there are trailing bytes.
 pub(crate) fn read<T: Layout>(bytes: &[u8], version: Protocol) -> Result<T, Invalid> {
     let mut reader = Reader { rest: bytes, version };
     let value = T::read(&mut reader)?;
     reader.rest.is_empty().then_some(value).ok_or(Invalid)
 }
 
-/// Implements [`Layout`] for structures: their fields, and behind each version those that it has added.
+/// Implements [`Layout`] for structs. Each row first lists the original fields. It then lists each later version with
+/// the fields added in that version.
 macro_rules! structs {
     ($($type:ty { $($field:tt),* $(,)? $(; $version:ident: $($later:ident),+)* })+) => {$(
         impl $crate::peers::layout::Layout for $type {
@@ -194,8 +199,11 @@ macro_rules! structs {
     )+};
 }
 
-/// Implements [`Layout`] for enumerations: their variants with their numbers, and behind each version those that it has added. A variant that is
-/// written counts as [reached](lictor_base::reach). Variants in `local(…)` behind the row never leave an agent: no version has a place for them.
+/// Implements [`Layout`] for enums. Each row first lists the original variants with their numbers. It then lists each
+/// later version with the variants added in that version.
+///
+/// Writing a variant marks it as [reached](lictor_base::reach). A `local(…)` list may follow the row. The variants in
+/// that list never leave an agent and have no encoding.
 macro_rules! enums {
     ($($type:ty {
         $($number:literal $variant:ident $({ $($field:ident),+ })? $(($($item:ident),+))?),* $(,)?

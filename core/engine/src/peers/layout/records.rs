@@ -1,4 +1,4 @@
-//! What requests, responses and commands speak of.
+//! The layout of the records that requests, responses and commands share.
 
 use super::{Invalid, Layout, Reader, Writer, enums, structs};
 use crate::api::acl::{
@@ -78,8 +78,8 @@ enums! {
     Record { 0 Node(node), 1 Service(service), 2 Check(check) }
 }
 
-/// The flag `enable_tag_override`, and the details of the few services that have any: one number for both, as the first services had no
-/// details.
+/// A service's `enable_tag_override` flag and its optional details. The original format had no details, so the flag's
+/// byte also records whether details follow.
 struct Flag(bool, Option<Box<ServiceDetails>>);
 
 impl Flag {
@@ -101,7 +101,8 @@ impl Flag {
     }
 }
 
-/// Implements [`Layout`] for services: the fields before and behind the flag.
+/// Implements [`Layout`] for service types. Each row lists the fields that are encoded before `Flag`, and then those
+/// that are encoded after it.
 macro_rules! services {
     ($($type:ty { $($before:ident),+ } flag { $($after:ident),+ })+) => {$(
         impl Layout for $type {

@@ -1,4 +1,4 @@
-//! Calls that agents forward to each other.
+//! The layout of the calls that agents forward to each other.
 
 use super::{Invalid, Layout, Reader, Writer, enums, structs};
 use crate::api::acl::{self, NewToken, Permission};
@@ -220,7 +220,7 @@ enums! {
     keyring::Request { 0 List, 1 Install(key), 2 Use(key), 3 Remove(key) }
 }
 
-/// Named commands come only from an agent's own configuration, so no version has a place for them.
+/// Named commands come only from an agent's own configuration, so they have no encoding.
 impl Layout for exec::Commands {
     fn write(&self, out: &mut Writer) {
         if *self != Self::default() {
@@ -233,7 +233,8 @@ impl Layout for exec::Commands {
     }
 }
 
-/// A filter and its read. Only reads of the catalog are accepted inside, so a peer cannot nest requests without bound.
+/// Encodes the filter, followed by the request that it applies to. That inner request must be a catalog read, which
+/// prevents a peer from nesting requests arbitrarily deep.
 impl Layout for refined::Request {
     fn write(&self, out: &mut Writer) {
         if !self.is_forwardable() {

@@ -1,4 +1,4 @@
-//! Replies to forwarded calls.
+//! The layout of the replies to forwarded calls.
 
 use super::{Invalid, Layout, Reader, Writer, enums, structs};
 use crate::api::acl::Replication;
@@ -30,7 +30,7 @@ impl<T: Layout> Layout for Read<T> {
     }
 }
 
-/// Only the agent that has an image can read it: it is sent in pieces.
+/// A snapshot image has no encoding, because it refers to local state. Snapshots are sent to other agents in chunks.
 impl Layout for Image {
     fn write(&self, _: &mut Writer) {
         unreachable!("a snapshot image is only sent in chunks");

@@ -1,4 +1,4 @@
-//! Messages and commands are what released agents read and write.
+//! Tests that the encoding of messages and commands stays compatible with released agents.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,8 @@ const COMMANDS_9: &str = include_str!("../../../samples/commands-9.txt");
 const COMMANDS_2: &str = include_str!("../../../samples/commands-2.txt");
 const COMMANDS_8: &str = include_str!("../../../samples/commands-8.txt");
 
-/// Returns a value as one version has it, and whether anything was left out; `None` if it is one that this version does not know.
+/// Encodes `value` in `version`, and returns the bytes and whether any field was omitted. Returns `None` if the version
+/// cannot represent the value.
 fn in_version<T: Layout>(value: &T, version: Protocol) -> Option<(Vec<u8>, bool)> {
     let mut out = Writer::new(Vec::new(), version);
     value.write(&mut out);
@@ -26,13 +27,14 @@ fn in_version<T: Layout>(value: &T, version: Protocol) -> Option<(Vec<u8>, bool)
     (!is_broken).then_some((bytes, lacks.is_some()))
 }
 
-/// Returns a value of each variant that a version has, without what later ones have added.
+/// Returns a sample of each variant that `version` supports. Fields from later versions are reset to their defaults.
 fn known_in<T: Layout + serde::de::DeserializeOwned>(version: Protocol) -> impl Iterator<Item = (String, T)> {
     let mut seen = BTreeSet::new();
     each_variant::<T>().into_iter().filter_map(move |(mut name, value)| {
         let known =
             read(&in_version(&value, version)?.0, version).unwrap_or_else(|_| panic!("{name} does not come back"));
-        // The variants within a health report are those of fields that protocol 10 has added.
+        // The variants nested in a health report belong to fields that protocol 10 added, so older versions have only
+        // one sample.
         if let Some(at) = name.find("/Ok/Health/").filter(|_| version < Protocol::V10) {
             name.truncate(at + "/Ok/Health".len());
         }
@@ -44,7 +46,7 @@ fn known_in<T: Layout + serde::de::DeserializeOwned>(version: Protocol) -> impl 
 }
 
 #[test]
-fn frames_are_those_of_their_versions() {
+fn frames_match_the_samples_of_each_version() {
     for (version, samples) in
         [(Protocol::V7, FRAMES_7), (Protocol::V8, FRAMES_8), (Protocol::V9, FRAMES_9), (Protocol::V10, FRAMES_10)]
     {
@@ -59,7 +61,7 @@ fn frames_are_those_of_their_versions() {
 }
 
 #[test]
-fn commands_are_those_of_their_versions() {
+fn commands_match_the_samples_of_each_version() {
     for (version, samples) in [
         (Protocol::V7, COMMANDS_2),
         (Protocol::V8, COMMANDS_8),
@@ -84,7 +86,7 @@ fn commands_are_those_of_their_versions() {
 }
 
 #[test]
-fn reply_leaves_out_what_its_receiver_does_not_know() {
+fn reply_omits_fields_that_the_receiver_does_not_support() {
     let mut left_out = 0;
     for (name, envelope) in each_variant::<Envelope>() {
         let frame = encode_frame(&envelope);
@@ -102,7 +104,7 @@ fn reply_leaves_out_what_its_receiver_does_not_know() {
 }
 
 #[test]
-fn claimed_length_takes_no_memory() {
+fn declared_length_is_not_preallocated() {
     let mut out = Writer::new(Vec::new(), Protocol::V7);
     u64::MAX.write(&mut out);
     let Written { mut bytes, .. } = out.finish();

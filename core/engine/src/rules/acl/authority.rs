@@ -1,4 +1,4 @@
-//! What a caller may do: the rules of a token, combined with the default policy.
+//! A caller's permissions, which combine the token's rules with the default policy.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
@@ -14,21 +14,22 @@ pub struct Authority {
     holder: Option<Arc<Holder>>,
 }
 
-/// The token that permissions belong to.
+/// The token that grants a caller's permissions.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Holder {
-    /// Its name in logs, which is no secret.
+    /// The token's non-secret label for logs.
     pub(crate) label: String,
-    /// Its accessor, which is no secret either.
+    /// The token's accessor, which is not secret.
     pub(crate) accessor: uuid::Uuid,
-    /// The time of day from which on it allows nothing.
+    /// The wall-clock time at which the token expires.
     pub(crate) expires: Option<Duration>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Kind {
     Everything,
-    /// The policies are not merged, so that a change of one costs nothing for the tokens that have it.
+    /// Permissions that are limited by rules. The policies are not merged, so a change to one policy requires no update
+    /// of the tokens that link to it.
     Limited {
         policies: Vec<Arc<Policy>>,
         default: Access,
@@ -36,50 +37,52 @@ enum Kind {
     },
 }
 
-/// The rules that are enforced besides those of Consul 0.7.
+/// The settings that enable ACL checks beyond those of Consul 0.7.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Enforced {
-    /// Whether rules for agents, nodes and sessions are enforced, and all others wherever they apply
-    /// (`acl_enforce_version_8`).
+    /// Whether the ACL checks of Consul 0.8 apply (`acl_enforce_version_8`). If so, agent, node and session rules are
+    /// enforced, and all other rules are enforced wherever they apply.
     pub version_8: bool,
-    /// Whether listing keys needs a permission of its own (`acl_enable_key_list_policy`).
+    /// Whether listing keys requires the `list` permission (`acl_enable_key_list_policy`).
     pub key_list: bool,
 }
 
-/// The service of the servers, which every caller may read and register.
+/// The name of the built-in service that lists the servers. Under the rules of Consul 0.7, every caller may read and
+/// register this service.
 const SERVER_SERVICE: &str = "consul";
 
 impl Authority {
-    /// Returns unlimited permissions: those of a management token, or of every caller without access control.
+    /// Returns unlimited permissions. Management tokens have these permissions, and so does every caller if access
+    /// control is disabled.
     #[must_use]
     pub const fn everything() -> Self {
         Self { kind: Kind::Everything, holder: None }
     }
 
-    /// Returns the permissions that `policy` grants, by the rules of Consul 0.7. Where no rule matches, `allow_by_default` allows everything but
-    /// the management of tokens, or nothing.
+    /// Returns the permissions that `policy` grants under the rules of Consul 0.7. Where no rule matches, access is
+    /// denied unless `allow_by_default` is set. The default never allows managing tokens.
     #[must_use]
     pub fn limited(policy: Arc<Policy>, allow_by_default: bool) -> Self {
         Self::combined(vec![policy], allow_by_default)
     }
 
-    /// Returns the permissions that several policies grant together: see [`Policy::merge`].
+    /// Returns the permissions that several policies grant together (see [`Policy::merge`]).
     pub(crate) fn combined(policies: Vec<Arc<Policy>>, allow_by_default: bool) -> Self {
         let default = if allow_by_default { Access::Write } else { Access::Deny };
         Self { kind: Kind::Limited { policies, default, enforced: Enforced::default() }, holder: None }
     }
 
-    /// Returns these permissions as those of a token.
+    /// Attaches the token that these permissions come from.
     pub(crate) fn held_by(self, holder: Arc<Holder>) -> Self {
         Self { holder: Some(holder), ..self }
     }
 
-    /// Returns the token that the permissions belong to, if they come from one.
+    /// Returns the token that these permissions come from, if any.
     pub(crate) fn holder(&self) -> Option<&Holder> {
         self.holder.as_deref()
     }
 
-    /// Returns these permissions with other rules enforced, too.
+    /// Sets which additional rules are enforced.
     #[must_use]
     pub fn enforcing(mut self, rules: Enforced) -> Self {
         if let Kind::Limited { enforced, .. } = &mut self.kind {
@@ -88,21 +91,20 @@ impl Authority {
         self
     }
 
-    /// Returns whether rules for agents, nodes and sessions count.
+    /// Returns whether agent, node and session rules are enforced.
     #[must_use]
     pub const fn has_version_8(&self) -> bool {
         matches!(self.kind, Kind::Limited { enforced: Enforced { version_8: true, .. }, .. })
     }
 
-    /// Returns whether the caller may do everything, including the management of tokens and saving or restoring the
-    /// whole state.
+    /// Returns whether the caller has all permissions, including managing tokens and saving or restoring snapshots.
     #[must_use]
     pub const fn may_manage(&self) -> bool {
         matches!(self.kind, Kind::Everything)
     }
 
-    /// Returns a hash of the rules that decide which keys, services and nodes the caller may read. The order of the policies does not
-    /// count.
+    /// Returns a hash of the caller's read rules for keys, services and nodes. The order of the policies does not
+    /// affect the hash.
     pub(crate) fn read_digest(&self) -> u64 {
         let Kind::Limited { policies, default, enforced } = &self.kind else { return 0 };
         let digest = |policy: &Arc<Policy>| {
@@ -123,14 +125,16 @@ impl Authority {
         self.access(|policy| &policy.keys, key) >= Access::Read || self.grants_keys_of_command(key, Access::Read)
     }
 
-    /// Returns whether the caller may write a key. Only a `command` rule allows writing the job of a named command.
+    /// Returns whether the caller may write a key. If the key defines a job that runs a named command, the caller needs
+    /// a `command` rule.
     #[must_use]
     pub fn may_write_key(&self, key: &[u8]) -> bool {
         self.access(|policy| &policy.keys, key) >= Access::Write && command_of_job_key(key).is_none()
             || self.grants_keys_of_command(key, Access::Write)
     }
 
-    /// Returns whether the caller may list the keys with this prefix, as far as it may read them.
+    /// Returns whether the caller may list the keys with this prefix. The listing still contains only the keys that the
+    /// caller may read.
     #[must_use]
     pub fn may_list_keys(&self, prefix: &[u8]) -> bool {
         match &self.kind {
@@ -155,14 +159,16 @@ impl Authority {
         self.command_access(name) >= Access::Write
     }
 
-    /// Returns the access to a named command. Without a rule, only a caller that could grant itself the rule has access.
+    /// Returns the caller's access to a named command. If no rule matches, access is denied unless the caller has
+    /// `acl = "write"`. Such a caller could grant itself the rule anyway.
     fn command_access(&self, name: &[u8]) -> Access {
         let Kind::Limited { policies, .. } = &self.kind else { return Access::Write };
         Prefixes::access(policies.iter().map(|policy| &policy.commands), name)
             .unwrap_or_else(|| if self.acl_access() == Access::Write { Access::Write } else { Access::Deny })
     }
 
-    /// Returns whether a key, or a prefix of keys, belongs to a named command to which the caller has the `wanted` access.
+    /// Returns whether the caller has the `wanted` access to the named command that owns a key or key prefix. Returns
+    /// `false` if the key belongs to no named command.
     fn grants_keys_of_command(&self, key: &[u8], wanted: Access) -> bool {
         command_of_key(key).is_some_and(|command| self.command_access(command) >= wanted)
     }
@@ -177,8 +183,8 @@ impl Authority {
         !self.has_version_8() || self.grants_all(|policy| &policy.nodes, b"", Access::Read)
     }
 
-    /// Returns whether the caller may read a service. Everybody may read what belongs to no service, and by the rules of
-    /// Consul 0.7 the servers' own.
+    /// Returns whether the caller may read a service. Every caller may read records that belong to no service. Under
+    /// the rules of Consul 0.7, every caller may also read the built-in `consul` service.
     #[must_use]
     pub fn may_read_service(&self, name: &str) -> bool {
         name.is_empty()
@@ -186,51 +192,52 @@ impl Authority {
             || self.access(|policy| &policy.services, without_case(name).as_bytes()) >= Access::Read
     }
 
-    /// Returns whether the caller may register a service. By the rules of Consul 0.7, everybody may register the servers'
-    /// own, as agents do.
+    /// Returns whether the caller may register a service. Under the rules of Consul 0.7, every caller may register the
+    /// built-in `consul` service, as agents do.
     #[must_use]
     pub fn may_write_service(&self, name: &str) -> bool {
         without_case(name) == SERVER_SERVICE && !self.has_version_8()
             || self.access(|policy| &policy.services, without_case(name).as_bytes()) >= Access::Write
     }
 
-    /// Returns the access to what the agent of this node says and does of its own.
+    /// Returns the caller's access to the local endpoints of the agent on `node`.
     #[must_use]
     pub fn agent_access(&self, node: &str) -> Access {
-        self.later_access(|policy| &policy.agents, node)
+        self.version_8_access(|policy| &policy.agents, node)
     }
 
     /// Returns whether the caller may read a node, its checks and its coordinate.
     #[must_use]
     pub fn may_read_node(&self, name: &str) -> bool {
-        self.later_access(|policy| &policy.nodes, name) >= Access::Read
+        self.version_8_access(|policy| &policy.nodes, name) >= Access::Read
     }
 
-    /// Returns whether the caller may register and deregister a node and its own checks.
+    /// Returns whether the caller may register and deregister a node and its node checks.
     #[must_use]
     pub fn may_write_node(&self, name: &str) -> bool {
-        self.later_access(|policy| &policy.nodes, name) >= Access::Write
+        self.version_8_access(|policy| &policy.nodes, name) >= Access::Write
     }
 
     /// Returns whether the caller may read the sessions of a node.
     #[must_use]
     pub fn may_read_sessions(&self, node: &str) -> bool {
-        self.later_access(|policy| &policy.sessions, node) >= Access::Read
+        self.version_8_access(|policy| &policy.sessions, node) >= Access::Read
     }
 
     /// Returns whether the caller may create, renew and destroy sessions of a node.
     #[must_use]
     pub fn may_write_sessions(&self, node: &str) -> bool {
-        self.later_access(|policy| &policy.sessions, node) >= Access::Write
+        self.version_8_access(|policy| &policy.sessions, node) >= Access::Write
     }
 
-    /// Returns whether the caller may read user events of this name.
+    /// Returns whether the caller may read user events with this name.
     #[must_use]
     pub fn may_read_event(&self, name: &str) -> bool {
         self.access(|policy| &policy.events, name.as_bytes()) >= Access::Read
     }
 
-    /// Returns whether the caller may fire user events of this name. Only a `command` rule allows announcing a named command.
+    /// Returns whether the caller may fire user events with this name. If the event announces a named command, the
+    /// caller needs a `command` rule.
     #[must_use]
     pub fn may_write_event(&self, name: &str) -> bool {
         match name.strip_prefix(NAMED_EVENT_PREFIX) {
@@ -239,37 +246,37 @@ impl Authority {
         }
     }
 
-    /// Returns whether the caller may read a prepared query of this name.
+    /// Returns whether the caller may read a prepared query with this name.
     #[must_use]
     pub fn may_read_query(&self, name: &str) -> bool {
         self.access(|policy| &policy.queries, without_case(name).as_bytes()) >= Access::Read
     }
 
-    /// Returns whether the caller may write a prepared query of this name.
+    /// Returns whether the caller may write a prepared query with this name.
     #[must_use]
     pub fn may_write_query(&self, name: &str) -> bool {
         self.access(|policy| &policy.queries, without_case(name).as_bytes()) >= Access::Write
     }
 
-    /// Returns the access to the gossip encryption keys.
+    /// Returns the caller's access to the gossip encryption keys.
     #[must_use]
     pub fn keyring_access(&self) -> Access {
         self.general_access(|policy| policy.keyring)
     }
 
-    /// Returns the access to the cluster's configuration.
+    /// Returns the caller's access to the cluster's configuration.
     #[must_use]
     pub fn operator_access(&self) -> Access {
         self.general_access(|policy| policy.operator)
     }
 
-    /// Returns the access to remote execution over HTTP.
+    /// Returns the caller's access to remote execution over HTTP.
     #[must_use]
     pub fn exec_access(&self) -> Access {
         self.general_access(|policy| policy.exec)
     }
 
-    /// Returns the access to tokens, policies and roles, which only a rule grants.
+    /// Returns the caller's access to tokens, policies and roles. The default policy never grants this access.
     #[must_use]
     pub fn acl_access(&self) -> Access {
         match &self.kind {
@@ -280,7 +287,8 @@ impl Authority {
         }
     }
 
-    /// Returns whether the caller may give the agent of this node other tokens. The rule counts even where agents answer everybody.
+    /// Returns whether the caller may set the tokens of the agent on `node`. This check applies even if agent rules are
+    /// otherwise not enforced.
     #[must_use]
     pub fn may_set_agent_tokens(&self, node: &str) -> bool {
         self.access(|policy| &policy.agents, without_case(node).as_bytes()) >= Access::Write
@@ -304,8 +312,9 @@ impl Authority {
         }
     }
 
-    /// Returns the access by rules that Consul 0.7 does not enforce.
-    fn later_access(&self, rules: impl Fn(&Policy) -> &Prefixes, name: &str) -> Access {
+    /// Returns the caller's access for a kind of rule that Consul 0.7 does not enforce. Returns full access unless
+    /// `version_8` is set.
+    fn version_8_access(&self, rules: impl Fn(&Policy) -> &Prefixes, name: &str) -> Access {
         if self.has_version_8() { self.access(rules, without_case(name).as_bytes()) } else { Access::Write }
     }
 
@@ -347,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn later_rules_count_only_where_they_are_enforced() {
+    fn version_8_rules_apply_only_when_enforced() {
         let mut policy = Policy::default();
         policy.agents.insert("web", Access::Read);
         policy.nodes.insert("web", Access::Write);

@@ -1,15 +1,15 @@
-//! The keys, events and sessions of named commands, which `command` rules govern.
+//! The keys, events and sessions of named commands. ACL rules of the kind `command` govern access to them.
 //!
-//! A job that runs a named command uses ordinary keys, an ordinary event and an ordinary session. Their names contain the
-//! name of the command, so a server can authorize each request without looking at the store.
+//! A job that runs a named command uses ordinary keys, an ordinary event and an ordinary session. Their names all
+//! contain the command's name, so a server can authorize each request without reading the store.
 
-/// The prefix of the keys of named jobs. The name of the command and a slash follow it.
+/// The key prefix for the jobs of named commands. The prefix is followed by the command's name and a slash.
 pub const NAMED_KEY_PREFIX: &str = "_rexec/named/";
 
-/// The prefix of the events that announce named jobs. The name of the command follows it.
+/// The name prefix of events that announce a named command. The command's name follows the prefix.
 pub const NAMED_EVENT_PREFIX: &str = "_lictor-run:";
 
-/// The prefix of the names of the sessions of named jobs. The name of the command follows it.
+/// The name prefix of sessions that belong to a named command's jobs. The command's name follows the prefix.
 pub const NAMED_SESSION_PREFIX: &str = "Remote Exec command ";
 
 /// Returns the named command that a key, or a prefix of keys, belongs to.
@@ -18,7 +18,8 @@ pub(super) fn command_of_key(key: &[u8]) -> Option<&[u8]> {
     rest.iter().position(|byte| *byte == b'/').map(|end| &rest[..end])
 }
 
-/// Returns the named command of a key that holds a job itself, as opposed to the results of a node.
+/// Returns the name of the command if `key` holds the job definition of a named command. Returns `None` for other keys,
+/// such as a node's results.
 pub(crate) fn command_of_job_key(key: &[u8]) -> Option<&[u8]> {
     command_of_key(key).filter(|_| key.ends_with(b"/job"))
 }
@@ -71,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn command_rules_mean_nothing_in_older_syntax() {
+    fn command_rules_are_ignored_in_older_syntax() {
         let rules = r#"command_prefix "" { policy = "write" }"#;
         for syntax in [Syntax::TOKEN, Syntax::CONSUL_TOKEN, Syntax::POLICY] {
             assert_eq!(Policy::parse_as(rules, syntax), Ok(Policy::default()));

@@ -1,18 +1,20 @@
-//! Access control: the rules of tokens (`http-api.txt`, "ACL").
+//! ACL rules: parsing them and evaluating the permissions that they grant (see "ACL" in `http-api.txt`).
 //!
-//! The rules of a token, in HCL or JSON, allow or deny reading and writing: of keys, services, nodes and the like by prefix, and of other things as a whole. Where no rule matches, the default policy decides. A management
-//! token may do everything.
+//! A token's rules are written in HCL or JSON, and allow or deny reads and writes. Rules for resources such as keys,
+//! services and nodes match by name or prefix. Other rules, such as `operator`, cover a whole area. The default policy
+//! applies where no rule matches. A management token has all permissions.
 //!
 //! | file | subject |
 //! |---|---|
-//! | `policy.rs` | rules for lookup: the longest prefix decides |
-//! | `parse.rs` | parser of rules |
-//! | `translate.rs` | the rules of a token, written as those of a policy |
-//! | `words.rs` | words of rules that mean nothing here |
-//! | `commands.rs` | the keys, events and sessions that rules for named commands govern |
-//! | `authority.rs` | the rules of a token, combined with the default policy |
+//! | `policy.rs` | parsed rules, and their lookup by longest prefix |
+//! | `parse.rs` | the parser of rules |
+//! | `translate.rs` | the translation of legacy token rules into policy rules |
+//! | `words.rs` | the detection of unknown words in rules |
+//! | `commands.rs` | the keys, events and sessions that `command` rules govern |
+//! | `authority.rs` | a token's rules combined with the default policy |
 //!
-//! Tokens are replicated (`store/acl/`). `authorize/` decides in one place which permission each request needs.
+//! Tokens are part of the replicated store (`store/acl/`). `authorize/` is the single place that decides which
+//! permission each request needs.
 
 mod authority;
 mod commands;

@@ -1,10 +1,10 @@
-//! Parser of rules, which are written in HCL, or in JSON of the same structure.
+//! The parser of ACL rules, which are written in HCL or in JSON with the same structure.
 //!
-//! Either is parsed into a tree first, which reduces the many forms of a rule to few: see [`hcl`] for the
-//! supported HCL.
+//! Both formats are first parsed into a tree, which normalizes the many ways to write a rule. See [`hcl`] for the
+//! supported subset of HCL.
 //!
-//! A rule such as `key "app/"` is for all names with this prefix. Later releases of Consul write that as
-//! `key_prefix "app/"`, and mean one name by `key`. So rules are stored with their [`Syntax`].
+//! In Consul 0.7, a rule such as `key "app/"` applies to all names with that prefix. Later releases write this as
+//! `key_prefix "app/"`, and use `key` for an exact name. Rules are therefore stored together with their [`Syntax`].
 
 use serde::{Deserialize, Serialize};
 
@@ -12,33 +12,39 @@ use super::policy::{Access, Policy, Prefixes};
 use super::words::has_unknown;
 use crate::rules::hcl::{self, Tree};
 
-/// An error in rules: a sentence that names the position.
+/// The error for invalid rules. The message includes the position of a syntax error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct BadRules(pub String);
 
-/// The maximum size of rules in bytes: each server parses them when it applies the log.
+/// The maximum size of a rule text in bytes. It is limited because every server parses the rules when it applies the
+/// log.
 pub const MAX_RULES_BYTES: usize = 64 << 10;
 
-/// The version of the language in which rules were written. What a text means in one of them never changes: a word that is to get a
-/// meaning needs a new version.
+/// The version of the rule language. The meaning of a rule text never changes within a version. To give a word a new
+/// meaning, add a new version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Syntax(pub u8);
 
 impl Syntax {
-    /// That of a token's own rules. `key` is for a prefix, unless any rule has `_prefix`. `acl` means nothing.
+    /// The syntax of rules that are embedded in a token. A `key` rule matches a prefix, unless the text also contains a
+    /// `_prefix` rule. `acl` rules are ignored.
     pub const TOKEN: Self = Self(0);
-    /// That of a token's own rules in Consul. `key` is for a prefix. Rules with `_prefix`, `acl` and `exec` mean nothing.
+    /// Consul's syntax for rules that are embedded in a token. `key` matches a prefix. `_prefix`, `acl` and `exec`
+    /// rules are ignored.
     pub const CONSUL_TOKEN: Self = Self(1);
-    /// That of policies. `key` is for one name. Of several rules for the same, a denial counts, and else the widest.
+    /// The syntax of policies. `key` matches an exact name. If several rules have the same target, a `deny` rule wins.
+    /// Without a `deny` rule, the most permissive rule wins.
     pub const POLICY: Self = Self(2);
-    /// Like [`POLICY`](Self::POLICY), with three more rules of Consul's: the last of several `acl`, `exec`, `keyring` or
-    /// `operator` rules applies, an access may have capital letters, and rules for one name are also merged within a block or list.
-    /// It also has rules for named commands (`command`).
+    /// Like [`POLICY`](Self::POLICY), but with `command` rules for named commands and three more of Consul's behaviors:
+    ///
+    /// - The last of several `acl`, `exec`, `keyring` or `operator` rules wins.
+    /// - Access levels are case-insensitive.
+    /// - Rules for the same name are also merged within a block or list.
     pub const POLICY_LAST_WINS: Self = Self(3);
 
-    /// Returns the version for the rules of a new policy. It is the older one unless that gives them another meaning, so that
-    /// older agents can read them.
+    /// Returns the syntax version for a new policy's rules. Prefers the older version, which older agents can read.
+    /// Uses the newer version only if the older one would change the meaning of the rules.
     #[must_use]
     pub fn for_policy(rules: &str) -> Self {
         if Self::POLICY_LAST_WINS.has_command_rules(rules) {
@@ -49,19 +55,21 @@ impl Syntax {
         if differs { Self::POLICY_LAST_WINS } else { Self::POLICY }
     }
 
-    /// Returns whether a text in this version has rules for named commands, which need protocol 10.
+    /// Returns whether `rules` contains `command` rules when parsed in this syntax version. Such rules require
+    /// protocol 10.
     pub(crate) fn has_command_rules(self, rules: &str) -> bool {
         tree_of(rules, self)
             .is_ok_and(|tree| meaningful(tree, self).0.iter().any(|(name, _)| kind_of(name) == COMMAND.name))
     }
 
-    /// Returns whether this is a version of the language of policies.
+    /// Returns whether this is one of the syntax versions for policies.
     #[must_use]
     pub const fn is_of_policy(self) -> bool {
         matches!(self, Self::POLICY | Self::POLICY_LAST_WINS)
     }
 
-    /// Returns whether this version lacks a kind of rule, in small letters, that others have.
+    /// Returns whether this syntax version ignores rules of the kind `name`, although other versions support them.
+    /// `name` must be lowercase.
     pub(super) fn lacks(self, name: &str) -> bool {
         name == "acl" && !self.is_of_policy()
             || kind_of(name) == COMMAND.name && self != Self::POLICY_LAST_WINS
@@ -69,10 +77,11 @@ impl Syntax {
     }
 }
 
-/// The end of a kind's name in the language of later releases, if the rule is for a prefix.
+/// The suffix that marks a rule as a prefix rule in the syntax of Consul 1.4 and later.
 pub(super) const PREFIX: &str = "_prefix";
 
-/// A kind of rules by prefix, with Consul's words for errors.
+/// A kind of rule that matches by name or prefix. The struct also holds the kind's Go identifiers, because Consul's
+/// error messages contain them.
 pub(super) struct Kind {
     name: &'static str,
     go_type: &'static str,
@@ -89,36 +98,35 @@ const COMMAND: Kind = Kind { name: "command", go_type: "CommandPolicy", go_field
 const QUERY: Kind = Kind { name: "query", go_type: "PreparedQueryPolicy", go_field: "Prefix" };
 
 impl Policy {
-    /// Parses rules. A text that begins with `{` is JSON, any other HCL. Names are compared without regard to case. The
-    /// last of several rules for one prefix applies.
+    /// Parses rules in the token syntax. A text that starts with `{` is JSON, and any other text is HCL. Keywords are
+    /// case-insensitive. If several rules have the same prefix, the last one wins.
     ///
     /// # Errors
-    /// Fails if the rules are malformed, contain an unknown access, or are longer than [`MAX_RULES_BYTES`]. Rules for
-    /// unknown things count as absent: [`check_words`](Self::check_words) refuses them before they are stored.
+    /// Fails if the rules are malformed, contain an unknown access level, or are longer than [`MAX_RULES_BYTES`]. Rules
+    /// of an unknown kind are ignored here. [`check_words`](Self::check_words) rejects them before they are stored.
     pub fn parse(rules: &str) -> Result<Self, BadRules> {
         Self::parse_as(rules, Syntax::TOKEN)
     }
 
-    /// Parses rules of any version.
+    /// Parses rules in the given syntax version.
     ///
     /// # Errors
-    /// As [`parse`](Self::parse), and if the version is unknown.
+    /// Fails in the same cases as [`parse`](Self::parse), and if the version is unknown.
     pub fn parse_as(rules: &str, syntax: Syntax) -> Result<Self, BadRules> {
         Self::of(tree_of(rules, syntax)?, syntax)
     }
 
-    /// Parses rules that are stored. Also returns whether some of them count as absent.
+    /// Parses stored rules, ignoring unknown words. Also returns whether there were any unknown words.
     pub(crate) fn parse_stored(rules: &str, syntax: Syntax) -> Result<(Self, bool), BadRules> {
         let tree = tree_of(rules, syntax)?;
         let has_unknown = has_unknown(&tree, syntax);
         Ok((Self::of(tree, syntax)?, has_unknown))
     }
 
-    /// Parses rules in the language that Consul has had since its release 1.4, where a rule without `_prefix` is always for
-    /// one name.
+    /// Parses rules in the syntax of Consul 1.4 and later, in which a rule without `_prefix` matches an exact name.
     ///
     /// # Errors
-    /// As [`parse`](Self::parse).
+    /// Fails in the same cases as [`parse`](Self::parse).
     pub fn parse_later(rules: &str) -> Result<Self, BadRules> {
         Self::parse_as(rules, Syntax::POLICY)
     }
@@ -146,7 +154,7 @@ impl Policy {
         Ok(policy)
     }
 
-    /// Adds a rule. In the language of later releases, one without `_prefix` is for a single name.
+    /// Adds a rule. If `is_later` is set, a rule without `_prefix` matches an exact name, as in Consul 1.4 and later.
     pub(super) fn add(&mut self, name: &str, rule: Tree, is_later: bool) -> Result<(), BadRules> {
         let (kind, is_single) = name.strip_suffix(PREFIX).map_or((name, is_later), |kind| (kind, false));
         if let Some((kind, into)) = self.prefixes(kind) {
@@ -161,7 +169,7 @@ impl Policy {
         }
     }
 
-    /// Returns the rules of a kind that has a rule for each prefix.
+    /// Returns the rule table for `kind`, or `None` if that kind of rule does not match by name.
     pub(super) fn prefixes(&mut self, kind: &str) -> Option<(&'static Kind, &mut Prefixes)> {
         Some(match kind {
             "key" => (&KEY, &mut self.keys),
@@ -177,7 +185,8 @@ impl Policy {
     }
 }
 
-/// Returns the rules that mean something in this version, in their order, and whether those without `_prefix` are for single names.
+/// Returns the rules that `syntax` does not ignore, in their original order. Also returns whether rules without
+/// `_prefix` match exact names.
 pub(super) fn meaningful(tree: Tree, syntax: Syntax) -> (Vec<(String, Tree)>, bool) {
     let Tree::Fields(mut rules) = tree else { return (Vec::new(), false) };
     rules.iter_mut().for_each(|(name, _)| name.make_ascii_lowercase());
@@ -188,7 +197,7 @@ pub(super) fn meaningful(tree: Tree, syntax: Syntax) -> (Vec<(String, Tree)>, bo
     (rules, is_later)
 }
 
-/// Parses the structure of rules.
+/// Parses a rule text into a syntax tree.
 pub(super) fn tree_of(rules: &str, syntax: Syntax) -> Result<Tree, BadRules> {
     if rules.len() > MAX_RULES_BYTES {
         return Err(BadRules(format!("Failed to parse ACL rules: they exceed the {MAX_RULES_BYTES} byte limit")));
@@ -196,7 +205,7 @@ pub(super) fn tree_of(rules: &str, syntax: Syntax) -> Result<Tree, BadRules> {
     if syntax.0 > Syntax::POLICY_LAST_WINS.0 {
         return Err(BadRules(format!("Failed to parse ACL rules: unknown syntax version {}", syntax.0)));
     }
-    // Some editors put a byte-order mark before a text.
+    // Some editors start a file with a byte order mark.
     let rules = rules.trim_start_matches('\u{feff}');
     let tree = if rules.trim_start().starts_with('{') {
         serde_json::from_str(rules).map_err(|error| error.to_string())
@@ -212,7 +221,8 @@ fn kind_of(name: &str) -> &str {
     name.strip_suffix(PREFIX).unwrap_or(name)
 }
 
-/// Splits a block or a list of rules into single rules, so that two rules for one name are merged wherever they appear.
+/// Splits a block or list of rules into single rules, so that two rules for the same name are merged wherever they
+/// appear.
 fn ungroup(rules: Tree) -> Vec<Tree> {
     match rules {
         Tree::List(items) => items.into_iter().flat_map(ungroup).collect(),
@@ -229,7 +239,7 @@ fn ungroup(rules: Tree) -> Vec<Tree> {
     }
 }
 
-/// Converts the values in a rule to lowercase. Names and prefixes are keys, and do not change.
+/// Converts the values in a rule to lowercase. Names and prefixes are keys in the tree and stay unchanged.
 fn lowercase_texts(rule: &mut Tree) {
     match rule {
         Tree::Text(text) => text.make_ascii_lowercase(),
@@ -239,7 +249,7 @@ fn lowercase_texts(rule: &mut Tree) {
     }
 }
 
-/// Adds rules by prefix, given one by one or in a list.
+/// Adds the name or prefix rules from a block or a list of blocks.
 fn add_rules(kind: &Kind, into: &mut Prefixes, rules: Tree, is_single: bool) -> Result<(), BadRules> {
     match rules {
         Tree::List(items) => items.into_iter().try_for_each(|rules| add_rules(kind, into, rules, is_single)),
@@ -250,7 +260,7 @@ fn add_rules(kind: &Kind, into: &mut Prefixes, rules: Tree, is_single: bool) -> 
     }
 }
 
-/// Adds a rule for a prefix, or for a single name.
+/// Adds a rule for a prefix or for an exact name.
 fn add_rule(kind: &Kind, into: &mut Prefixes, (prefix, is_single): (&str, bool), body: Tree) -> Result<(), BadRules> {
     let fields = match body {
         Tree::List(items) => {
@@ -263,7 +273,7 @@ fn add_rule(kind: &Kind, into: &mut Prefixes, (prefix, is_single): (&str, bool),
     for (name, value) in fields {
         match value {
             Tree::Text(text) if name.eq_ignore_ascii_case("policy") => access = text,
-            // A second prefix, or a policy that is no text.
+            // Reject a `policy` value that is not a string, and reject a second, nested prefix.
             _ if name.eq_ignore_ascii_case("policy") => return Err(malformed(kind)),
             Tree::Fields(_) => return Err(malformed(kind)),
             _ => {}
@@ -271,7 +281,7 @@ fn add_rule(kind: &Kind, into: &mut Prefixes, (prefix, is_single): (&str, bool),
     }
     let Kind { name, go_type, go_field } = kind;
     let bad = || BadRules(format!("Invalid {name} policy: acl.{go_type}{{{go_field}:{prefix:?}, Policy:{access:?}}}"));
-    // Only keys have a permission to list.
+    // Only key rules support the `list` access level.
     let access =
         Access::parse(&access).filter(|access| *access != Access::List || *name == KEY.name).ok_or_else(bad)?;
     if is_single {
@@ -289,7 +299,7 @@ fn malformed(kind: &Kind) -> BadRules {
     ))
 }
 
-/// Sets a rule without a prefix. An empty text is no rule.
+/// Sets a rule that has no name or prefix, such as `operator`. An empty string clears the rule.
 fn set_rule(name: &str, into: &mut Option<Access>, rule: Tree) -> Result<(), BadRules> {
     match rule {
         Tree::Text(text) if text.is_empty() => *into = None,

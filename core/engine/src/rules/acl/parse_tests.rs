@@ -1,4 +1,4 @@
-//! Rules in all their forms.
+//! Tests of the ACL rule parser with all forms of rules.
 
 use std::fmt::Write;
 
@@ -90,7 +90,7 @@ fn strings_keep_their_characters() {
 }
 
 #[test]
-fn unknown_access_fails_in_consuls_words() {
+fn unknown_access_fails_with_consuls_message() {
     let key = "Invalid key policy: acl.KeyPolicy{Prefix:\"\", Policy:\"bogus\"}";
     assert_eq!(wrong("key \"\" { policy = \"bogus\" }"), key);
     assert_eq!(wrong(r#"{"key": {"": {"policy": "bogus"}}}"#), key);
@@ -144,7 +144,7 @@ fn malformed_rules_are_rejected() {
     }
 }
 
-/// Runs a test on a stack that a few hundred levels would overflow.
+/// Runs a test on a stack so small that a few hundred levels of recursion would overflow it.
 fn on_a_small_stack(test: impl FnOnce() + Send) {
     std::thread::scope(|threads| {
         let thread = std::thread::Builder::new().stack_size(192 << 10);
@@ -153,7 +153,7 @@ fn on_a_small_stack(test: impl FnOnce() + Send) {
 }
 
 #[test]
-fn whatever_nests_has_sixteen_levels_at_most() {
+fn nesting_is_limited_to_sixteen_levels() {
     let nested: [fn(usize) -> String; 10] = [
         |n| "a ".repeat(n) + "{}",
         |n| "\"a\" ".repeat(n) + "{}",
@@ -195,7 +195,7 @@ fn depth_and_length_are_bounded() {
 }
 
 #[test]
-fn rules_of_later_releases_are_for_single_names_unless_they_say_prefix() {
+fn newer_syntax_matches_exact_names_unless_marked_as_prefix() {
     for rules in [
         "key_prefix \"a\" { policy = \"read\" } key \"ab\" { policy = \"write\" } node_prefix \"\" { policy = \"read\" }",
         r#"{"key": {"ab": {"policy": "write"}}, "key_prefix": {"a": {"policy": "read"}}, "node_prefix": {"": {"policy": "read"}}}"#,
@@ -212,7 +212,7 @@ fn rules_of_later_releases_are_for_single_names_unless_they_say_prefix() {
 }
 
 #[test]
-fn repeated_fields_of_json_all_count() {
+fn repeated_json_fields_all_apply() {
     let rules = r#"{"key": {"a": {"policy": "read"}}, "key": {"b": {"policy": "write"}}}"#;
     assert_eq!(keys(rules), [("a", Some(Access::Read)), ("b", Some(Access::Write)), ("c", None)]);
 }

@@ -1,4 +1,4 @@
-//! The rules of a token, for lookup.
+//! Parsed ACL rules, indexed for lookup by name and by longest prefix.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -8,21 +8,21 @@ use std::ops::Bound;
 use super::parse::Syntax;
 use crate::rules::hcl;
 
-/// The access that a rule grants.
+/// The access level that a rule grants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Access {
     /// No access.
     Deny,
     /// Permission to read.
     Read,
-    /// Permission to read, and to list keys where that needs a rule of its own.
+    /// Permission to read, and to list keys even if listing is restricted.
     List,
     /// Permission to read and write.
     Write,
 }
 
 impl Access {
-    /// Parses the name of an access; returns `None` for an unknown one.
+    /// Parses the name of an access level. Returns `None` for an unknown name.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         match name {
@@ -46,7 +46,8 @@ impl fmt::Display for Access {
     }
 }
 
-/// Rules by prefix, and rules for single names. To a name applies its own rule, or else the one with the longest prefix.
+/// The prefix rules and exact-name rules for one kind of resource. An exact match takes precedence, and otherwise the
+/// longest matching prefix applies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Prefixes {
     prefixes: BTreeMap<Vec<u8>, Access>,
@@ -54,35 +55,35 @@ pub struct Prefixes {
 }
 
 impl Prefixes {
-    /// Adds a rule, replacing any for the same prefix.
+    /// Adds a prefix rule, replacing any rule for the same prefix.
     pub fn insert(&mut self, prefix: impl Into<Vec<u8>>, access: Access) {
         self.prefixes.insert(prefix.into(), access);
     }
 
-    /// Adds a rule for one name alone, replacing any.
+    /// Adds an exact-name rule, replacing any rule for the same name.
     pub fn insert_name(&mut self, name: impl Into<Vec<u8>>, access: Access) {
         self.names.insert(name.into(), access);
     }
 
-    /// Returns the access to a name; `None` if no rule matches.
+    /// Returns the access level for `name`, or `None` if no rule matches.
     #[must_use]
     pub fn of(&self, name: &[u8]) -> Option<Access> {
         Self::access([self].into_iter(), name)
     }
 
-    /// Returns the access to a name by the rules of several policies, as if they were merged.
+    /// Returns the access level for `name` under several policies, as if they were merged.
     pub(super) fn access<'a>(all: impl Iterator<Item = &'a Self> + Clone, name: &[u8]) -> Option<Access> {
         let own = all.clone().filter_map(|rules| rules.names.get(name).copied()).reduce(stricter);
         own.or_else(|| Self::access_by_prefix(all, name))
     }
 
-    /// Returns the access to a name by the rules for prefixes alone.
+    /// Returns the access level for `name`, considering only prefix rules.
     fn access_by_prefix<'a>(all: impl Iterator<Item = &'a Self>, name: &[u8]) -> Option<Access> {
         let found = all.filter_map(|rules| rules.longest_prefix(name));
         found.reduce(|a, b| if a.0 == b.0 { (a.0, stricter(a.1, b.1)) } else { a.max(b) }).map(|(_, access)| access)
     }
 
-    /// Returns whether the rules of several policies grant at least `wanted` for every name with this prefix.
+    /// Returns whether the combined rules of several policies grant at least `wanted` for every name with this prefix.
     pub(super) fn grant_all<'a>(
         all: &(impl Iterator<Item = &'a Self> + Clone),
         prefix: &[u8],
@@ -98,9 +99,9 @@ impl Prefixes {
             })
     }
 
-    /// Returns the length of the longest prefix of a name that has a rule, and its access.
+    /// Returns the length and the access level of the longest prefix rule that matches `name`.
     fn longest_prefix(&self, name: &[u8]) -> Option<(usize, Access)> {
-        // Each prefix of the name sorts before it: only those between can be longer than one that is found on the way down.
+        // Every prefix of `name` sorts at or before `name`, and longer prefixes sort later, so search backwards.
         let mut upper = name;
         loop {
             let (prefix, access) =
@@ -109,23 +110,24 @@ impl Prefixes {
             if common == prefix.len() {
                 return Some((common, *access));
             }
-            // It branches off: whatever is a prefix of the name is a prefix of what they share.
+            // This rule's prefix diverges from `name`. Any matching rule must be a prefix of the part that the two have
+            // in common.
             upper = &name[..common];
         }
     }
 
-    /// Returns the access of all rules for longer or equal prefixes.
+    /// Returns the access levels of all rules whose name or prefix starts with `prefix`.
     pub fn below<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = Access> + 'a {
         starting_with(&self.prefixes, prefix).chain(starting_with(&self.names, prefix)).map(|(_, access)| *access)
     }
 
-    /// Returns each rule: its name or prefix, whether that is a prefix, and its access.
+    /// Returns each rule as a tuple: its name or prefix, whether it is a prefix rule, and its access level.
     pub fn rules(&self) -> impl Iterator<Item = (&[u8], bool, Access)> {
         let prefixes = self.prefixes.iter().map(|(prefix, access)| (&prefix[..], true, *access));
         prefixes.chain(self.names.iter().map(|(name, access)| (&name[..], false, *access)))
     }
 
-    /// Adds the rules of another token. Where both have one for the same name or prefix, the stricter counts.
+    /// Adds the rules of another policy. Two rules for the same name or prefix are combined with `stricter`.
     fn merge(&mut self, other: Self) {
         for (into, rules) in [(&mut self.prefixes, other.prefixes), (&mut self.names, other.names)] {
             for (name, access) in rules {
@@ -155,16 +157,16 @@ fn starting_with<'a>(
     from.take_while(move |(name, _)| name.starts_with(prefix))
 }
 
-/// All rules of a token or a policy. The default policy decides where a rule is `None` or none matches.
+/// All rules of a token or policy. The default policy applies where a rule is `None` or no rule matches.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
     /// Rules for keys.
     pub keys: Prefixes,
     /// Rules for services by name.
     pub services: Prefixes,
-    /// Rules for agents by node name: for what an agent says and does of its own.
+    /// Rules for agents by node name. They govern an agent's local endpoints.
     pub agents: Prefixes,
-    /// Rules for nodes by name, in the catalog and in the pool.
+    /// Rules for nodes by name. They apply to the catalog and to the gossip pool.
     pub nodes: Prefixes,
     /// Rules for sessions by node name.
     pub sessions: Prefixes,
@@ -172,31 +174,32 @@ pub struct Policy {
     pub events: Prefixes,
     /// Rules for prepared queries by name.
     pub queries: Prefixes,
-    /// Rules for named commands of remote execution, to which the default policy gives no access.
+    /// Rules for the named commands of remote execution. The default policy never grants access to them.
     pub commands: Prefixes,
     /// The rule for the gossip encryption keys.
     pub keyring: Option<Access>,
     /// The rule for the cluster's configuration.
     pub operator: Option<Access>,
-    /// The rule for remote execution over HTTP, which Consul does not have. Reading lists jobs, writing starts them.
+    /// The rule for remote execution over HTTP, which Consul does not have. Read access allows listing jobs, and write
+    /// access allows starting them.
     pub exec: Option<Access>,
-    /// The rule for tokens, policies and roles, to which the default policy gives no access.
+    /// The rule for tokens, policies and roles. The default policy never grants access to them.
     pub acl: Option<Access>,
 }
 
-/// Returns a name of the catalog as rules have it: in small letters, as the catalog does not tell names apart by their
-/// case.
+/// Lowercases a catalog name for matching against rules, because catalog names are case-insensitive.
 pub(crate) fn without_case(name: &str) -> Cow<'_, str> {
     if name.chars().any(char::is_uppercase) { name.to_lowercase().into() } else { name.into() }
 }
 
-/// Returns the access that counts if two policies of a token have a rule for the same: a denial, else the wider one.
+/// Combines two rules for the same target. Returns `Deny` if either rule denies access, and otherwise the more
+/// permissive rule.
 pub(super) fn stricter(a: Access, b: Access) -> Access {
     if a == Access::Deny || b == Access::Deny { Access::Deny } else { a.max(b) }
 }
 
 impl Policy {
-    /// Makes rules for names of the catalog apply whatever the case. Keys and events are told apart by it.
+    /// Makes the rules for catalog names case-insensitive. Keys and event names remain case-sensitive.
     pub(crate) fn ignore_case(&mut self) {
         for rules in [&mut self.services, &mut self.agents, &mut self.nodes, &mut self.sessions, &mut self.queries] {
             let given = std::mem::take(rules);
@@ -212,7 +215,7 @@ impl Policy {
         }
     }
 
-    /// Adds the rules of another policy, as Consul combines the policies of a token.
+    /// Adds the rules of another policy, in the same way that Consul combines a token's policies.
     pub fn merge(&mut self, other: Self) {
         let Self { keys, services, agents, nodes, sessions, events, queries, commands, keyring, operator, exec, acl } =
             other;
@@ -238,8 +241,11 @@ impl Policy {
         }
     }
 
-    /// Returns a policy that denies all of which this one does not allow everything. Whatever it is merged with allows no more than with
-    /// this one, nor than without.
+    /// Returns a copy of this policy that can only deny access. Write rules are dropped, and every other rule becomes a
+    /// denial.
+    ///
+    /// Merging the result into other policies is always safe. The merged policy grants no more than it would with the
+    /// original policy, and no more than it would without it.
     pub(crate) fn restrictions(mut self) -> Self {
         let Self { keys, services, agents, nodes, sessions, events, queries, commands, keyring, operator, exec, acl } =
             &mut self;
@@ -254,10 +260,11 @@ impl Policy {
         self
     }
 
-    /// Returns rules that [`parse`](Self::parse) reads as this policy, except for `acl` and `command`, which they cannot have.
+    /// Formats this policy as a rule text that [`parse`](Self::parse) can read back. `acl` and `command` rules are
+    /// omitted, because the token syntax does not support them.
     #[must_use]
     pub fn to_rules(&self) -> String {
-        // A rule of this form says that those without `_prefix` are for one name, even if it names no prefix.
+        // Even an empty `_prefix` rule makes the parser treat rules without `_prefix` as exact names.
         let mut text = String::from("key_prefix {}\n");
         text.extend(self.rules_by_name().iter().map(|(head, access)| format!("{head} {{ policy = \"{access}\" }}\n")));
         let general = self.general_rules().filter(|(kind, _)| !Syntax::TOKEN.lacks(kind));
@@ -265,7 +272,8 @@ impl Policy {
         text
     }
 
-    /// Returns the rules for names and prefixes, each with its beginning in a policy, such as `key_prefix "a/"`.
+    /// Returns the rules that match by name or prefix. Each rule comes with its block header in policy syntax, such as
+    /// `key_prefix "a/"`.
     pub(super) fn rules_by_name(&self) -> Vec<(String, Access)> {
         let mut all = Vec::new();
         for (kind, rules) in [
@@ -285,7 +293,7 @@ impl Policy {
         all
     }
 
-    /// Returns the rules without a name, by kind.
+    /// Returns the rules that have no name or prefix, each with its kind.
     pub(super) fn general_rules(&self) -> impl Iterator<Item = (&'static str, Access)> {
         let all = [("keyring", self.keyring), ("operator", self.operator), ("exec", self.exec), ("acl", self.acl)];
         all.into_iter().filter_map(|(kind, rule)| Some((kind, rule?)))
@@ -327,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn policies_are_combined_and_written_as_they_are_read() {
+    fn merged_policy_round_trips_through_rules() {
         let parsed = |rules: &str| Policy::parse(rules).unwrap();
         let mut all = parsed(
             "key_prefix \"a/\" { policy = \"read\" } key \"a/\\\"b\" { policy = \"write\" } operator = \"read\"",

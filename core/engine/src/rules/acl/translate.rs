@@ -1,12 +1,12 @@
-//! The rules of a token, written as those of a policy.
+//! Translates the rules embedded in a legacy token into policy syntax.
 
 use std::collections::BTreeSet;
 
 use super::parse::{BadRules, Syntax, meaningful, tree_of};
 use super::policy::Policy;
 
-/// Returns rules for a policy that allow what these do, in their order. Comments are left out, and so is what means nothing or is
-/// overruled: in a policy it might count.
+/// Translates `rules` into policy syntax. The result grants the same permissions and keeps the order of the rules.
+/// Comments are dropped. Ignored and overridden rules are dropped too, because they could take effect in a policy.
 ///
 /// # Errors
 /// Fails if the rules are malformed.
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn translation_allows_the_same() {
+    fn translation_grants_the_same_permissions() {
         for rules in [
             r#"key "a" { policy = "deny" } key "a" { policy = "read" } acl = "write" exec = "read""#,
             r#"key_prefix "a" { policy = "write" } Node "N" { policy = "read" } operator = "write" operator = """#,

@@ -1,42 +1,45 @@
-//! Words of rules that mean nothing here.
+//! Detects unknown words in ACL rules.
 //!
-//! Whoever writes `namespace "default" { key_prefix "secret/" { policy = "deny" } }` wants something denied, and it would not be. So such
-//! rules are refused when they are written. Where they are stored, they count as absent, as they always have: all servers apply them alike,
-//! whatever their build.
+//! A rule such as `namespace "default" { key_prefix "secret/" { policy = "deny" } }` is meant to deny access, but
+//! Lictor would ignore it. Such rules are therefore rejected when they are written. In rules that are already stored,
+//! unknown words are ignored, so that servers of every build apply those rules identically.
 
 use super::parse::{BadRules, PREFIX, Syntax, tree_of};
 use super::policy::Policy;
 use crate::rules::hcl::{self, Tree};
 
-/// Rules for everything at once.
-const WHOLE: [&str; 4] = ["acl", "exec", "keyring", "operator"];
+/// The rule kinds that take no name or prefix.
+const UNNAMED_KINDS: [&str; 4] = ["acl", "exec", "keyring", "operator"];
 
-/// Rules of Consul for what Lictor does not have, so that there is nothing to guard.
-const NOTHING_TO_GUARD: [&str; 2] = ["mesh", "peering"];
+/// The rule kinds that Lictor accepts but ignores. They govern Consul features that Lictor does not have, so there is
+/// nothing to protect.
+const IGNORED_KINDS: [&str; 2] = ["mesh", "peering"];
 
-/// A name in rules that means nothing.
+/// An unknown name in a rule text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Unknown<'t> {
     name: &'t str,
-    /// Kind of the rule that has it; `None` if it is one itself.
+    /// The kind of the enclosing rule, or `None` if the unknown name appears in place of a rule kind.
     kind: Option<String>,
-    /// How many names are before it.
+    /// The position of this name among all names in the text, starting at 0.
     number: usize,
 }
 
 impl Policy {
-    /// Checks that rules have no words that mean nothing here, such as `namespace`. The error names the first one and its position.
+    /// Checks that `rules` contains no unknown words, such as `namespace`. The error gives the first unknown word and
+    /// its position.
     ///
     /// # Errors
-    /// Fails for such a word. Rules that [`parse`](Self::parse) refuses are left to it.
+    /// Fails if there is an unknown word. Syntax errors are not reported here, because [`parse`](Self::parse) reports
+    /// them.
     pub fn check_words(rules: &str) -> Result<(), BadRules> {
         Self::check_words_as(rules, Syntax::TOKEN)
     }
 
-    /// Checks the words of rules of any version.
+    /// Checks that every word in `rules` is known in the given syntax version.
     ///
     /// # Errors
-    /// As [`check_words`](Self::check_words).
+    /// Fails in the same cases as [`check_words`](Self::check_words).
     pub fn check_words_as(rules: &str, syntax: Syntax) -> Result<(), BadRules> {
         let Ok(tree) = tree_of(rules, syntax) else { return Ok(()) };
         let Some(Unknown { name, kind, number }) = first_unknown(&tree, syntax) else { return Ok(()) };
@@ -64,7 +67,7 @@ impl Policy {
     }
 }
 
-/// Returns whether rules have a word that [`Policy::check_words`] refuses.
+/// Returns whether the rules contain a word that [`Policy::check_words`] rejects.
 pub(super) fn has_unknown(tree: &Tree, syntax: Syntax) -> bool {
     first_unknown(tree, syntax).is_some()
 }
@@ -83,7 +86,7 @@ fn first_unknown(tree: &Tree, syntax: Syntax) -> Option<Unknown<'_>> {
             if let Some(unknown) = unknown_field(rule, kind, false, &mut within) {
                 return Some(unknown);
             }
-        } else if !WHOLE.contains(&&*lower) && !NOTHING_TO_GUARD.contains(&&*lower) {
+        } else if !UNNAMED_KINDS.contains(&&*lower) && !IGNORED_KINDS.contains(&&*lower) {
             return Some(Unknown { name, kind: None, number });
         }
         number += 1 + names_in(rule);
@@ -91,7 +94,8 @@ fn first_unknown(tree: &Tree, syntax: Syntax) -> Option<Unknown<'_>> {
     None
 }
 
-/// Returns the first field besides the policy in the rules of a kind. `is_body` says whether their prefix was before.
+/// Returns the first unknown field in `rules`, which are all of the given `kind`. `is_body` is `true` if `rules` is the
+/// body of a single rule, meaning the block after its name or prefix.
 fn unknown_field<'t>(rules: &'t Tree, kind: &str, is_body: bool, number: &mut usize) -> Option<Unknown<'t>> {
     match rules {
         Tree::List(items) => items.iter().find_map(|item| unknown_field(item, kind, is_body, number)),
@@ -102,7 +106,7 @@ fn unknown_field<'t>(rules: &'t Tree, kind: &str, is_body: bool, number: &mut us
                 return unknown_field(value, kind, true, number);
             }
             *number += names_in(value);
-            // There is no service mesh whose connections could be restricted.
+            // `intentions` can safely be ignored, because Lictor has no service mesh.
             let is_known =
                 name.eq_ignore_ascii_case("policy") || kind == "service" && name.eq_ignore_ascii_case("intentions");
             (!is_known).then(|| Unknown { name, kind: Some(kind.to_owned()), number: own })
@@ -111,7 +115,7 @@ fn unknown_field<'t>(rules: &'t Tree, kind: &str, is_body: bool, number: &mut us
     }
 }
 
-/// Returns the number of names in a value.
+/// Returns the number of field names in a value, at any depth.
 fn names_in(tree: &Tree) -> usize {
     match tree {
         Tree::List(items) => items.iter().map(names_in).sum(),
@@ -125,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_that_mean_nothing_are_named_with_their_place() {
+    fn unknown_words_are_reported_with_their_position() {
         for (rules, expected) in [
             (
                 "namespace \"default\" { key_prefix \"secret/\" { policy = \"deny\" } }",
@@ -162,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_that_are_understood_or_malformed_pass() {
+    fn known_words_and_syntax_errors_pass_the_check() {
         for rules in [
             "",
             "Key \"\" { Policy = \"read\" } node_prefix \"\" { policy = \"deny\" } operator = \"read\" keyring = \"\" exec = \"write\"",

@@ -1,23 +1,27 @@
-//! HCL as Consul reads it: for its configuration and for rules.
+//! A parser for the HCL that Consul accepts in configuration files and ACL rules.
 //!
-//! Such texts are written in HCL's first version, which ignores the ends of lines. Allowed are:
+//! These texts use HCL version 1, in which line breaks are not significant. The parser accepts:
 //!
-//! - several blocks on a line, several attributes in a block of one line, commas between them;
-//! - names in quotes, as in `"key" "foo/" { … }`;
-//! - blocks within objects, as in `key = { "foo/" { … } }`;
-//! - `${` in strings, which stands for itself.
+//! - several blocks on one line, and several attributes in a one-line block, optionally separated by commas;
+//! - quoted names, as in `"key" "foo/" { … }`;
+//! - blocks inside objects, as in `key = { "foo/" { … } }`;
+//! - `${` in strings, which is treated as literal text.
 //!
-//! Configurations may have all forms of it. Rules may not: each server of a cluster reads those of stored tokens, whatever its build, and
-//! all have to find the same. So what rules may have stays as it is: no attribute that is given twice in one block, no name in quotes within a
-//! block that could not go without, no dots in names, and no escapes beyond `\n \r \t \" \\ \u \U`.
+//! Configuration files may use all of HCL version 1. Token rules are limited to a fixed subset, because every server
+//! parses the stored rules, and all builds must reach the same result. The subset excludes:
 //!
-//! Nothing is allowed that only the second version has, such as function calls.
+//! - an attribute that appears twice in one block;
+//! - a quoted attribute name in a block, unless it would also be valid without quotes;
+//! - dots in names;
+//! - escapes other than `\n \r \t \" \\ \u \U`.
+//!
+//! Features that exist only in HCL version 2, such as function calls, are not supported.
 //!
 //! | file | subject |
 //! |---|---|
-//! | `tree.rs` | what is read, and how deep it may be; JSON, too |
-//! | `tokens.rs` | words, strings and punctuation |
-//! | `parser.rs` | blocks, attributes and values |
+//! | `tree.rs` | the syntax tree for HCL and JSON, and its depth limit |
+//! | `tokens.rs` | the lexer: words, strings and punctuation |
+//! | `parser.rs` | the parser: blocks, attributes and values |
 
 mod parser;
 mod tokens;
@@ -26,20 +30,20 @@ mod tree;
 use parser::Parser;
 pub use tree::{Level, MAX_LEVELS, TooDeep, Tree};
 
-/// The reason why a text is no HCL, with the position.
+/// An HCL syntax error and its position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("At {line}:{column}: {what}")]
 pub struct Malformed {
-    /// The line, from 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// The character in the line, from 1.
+    /// The column in characters, starting at 1.
     pub column: usize,
-    /// A sentence.
+    /// A description of the error.
     pub what: String,
 }
 
 impl Malformed {
-    /// Returns an error at a byte offset of the text.
+    /// Creates an error at the byte `offset` in `text`.
     fn at(text: &str, offset: usize, what: &str) -> Self {
         let before = &text[..offset];
         let line = before.matches('\n').count() + 1;
@@ -48,16 +52,17 @@ impl Malformed {
     }
 }
 
-/// The forms of HCL that a text may have.
+/// The subset of HCL that the parser accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Language {
-    /// Those that rules may have on every server.
+    /// The fixed subset for token rules, which every server can parse.
     Rules,
-    /// All.
+    /// All of HCL version 1.
     Whole,
 }
 
-/// Parses HCL as rules may have it. What this accepts and what it means never changes, as tokens are stored with their rules.
+/// Parses the subset of HCL that is allowed in token rules. The accepted syntax and its meaning must never change,
+/// because tokens are stored with the text of their rules.
 ///
 /// # Errors
 /// Fails if the text is malformed, or nested deeper than [`MAX_LEVELS`].
@@ -65,28 +70,30 @@ pub fn read(text: &str) -> Result<Tree, Malformed> {
     Parser::new(text, Language::Rules).parse()
 }
 
-/// Parses HCL as configurations may have it. An attribute that is given twice is there twice.
+/// Parses the HCL of a configuration file. An attribute that appears twice is kept twice in the tree.
 ///
 /// # Errors
-/// As [`read`].
+/// Fails in the same cases as [`read`].
 pub fn read_config(text: &str) -> Result<Tree, Malformed> {
-    // HCL allows quotes within `${}`. A text that is valid without that rule keeps its meaning.
+    // HCL allows quotes inside `${}`. Enable that feature only as a fallback, so that it cannot change the meaning of
+    // an otherwise valid text.
     read_policy(text)
         .or_else(|error| Parser::new(text, Language::Whole).with_interpolation().parse().map_err(|_| error))
 }
 
-/// Parses HCL as policies may have it. Like [`read`], this never changes.
+/// Parses the HCL of a policy. As with [`read`], the accepted syntax must never change.
 pub(crate) fn read_policy(text: &str) -> Result<Tree, Malformed> {
     Parser::new(text, Language::Whole).parse()
 }
 
-/// Returns the position of each name in rules that [`read`] or the parser of JSON accepts, as `line:column`. They are in the order in which
-/// the tree has the names, each before those within its value. Returns none if they cannot be told.
+/// Returns the position of each name in a rule text, formatted as `line:column`. The order is the same as in the tree:
+/// a name comes before the names nested in its value. The text must be valid for [`read`] or for the JSON parser.
+/// Returns an empty list if the positions cannot be determined.
 pub(crate) fn positions(text: &str) -> Vec<String> {
     let names = Parser::new(text, Language::Whole).names().unwrap_or_default();
     let (mut line, mut begin, mut from) = (1, 0, 0);
     let position = |offset: usize| {
-        // Names come in their order, so each part of the text is read once.
+        // The offsets are increasing, so each part of the text is scanned only once.
         for (at, _) in text[from..offset].match_indices('\n') {
             (line, begin) = (line + 1, from + at + 1);
         }
@@ -96,14 +103,14 @@ pub(crate) fn positions(text: &str) -> Vec<String> {
     names.into_iter().map(position).collect()
 }
 
-/// Writes a string as [`read`] reads it.
+/// Formats `text` as a quoted string that [`read`] accepts.
 #[must_use]
 pub fn quote(text: &str) -> String {
     let mut quoted = String::from("\"");
     for c in text.chars() {
         match c {
             '"' | '\\' => quoted.extend(['\\', c]),
-            // JSON has shorter forms of some, which HCL does not know.
+            // Always use `\u`, because HCL does not support all of JSON's short escapes.
             c if c.is_control() => quoted.push_str(&format!("\\u{:04x}", u32::from(c))),
             c => quoted.push(c),
         }

@@ -1,4 +1,4 @@
-//! Parser of HCL's first version.
+//! A recursive descent parser for HCL version 1.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -9,25 +9,25 @@ use super::tokens::{Token, Tokens, is_dotted, is_identifier};
 use super::tree::{Level, Tree};
 use super::{Language, Malformed};
 
-/// What fields stand in.
+/// The construct that encloses a list of fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Within {
-    /// The text itself, which no bracket ends.
+    /// The top level of the text, which has no closing brace.
     Text,
     /// A block.
     Block,
-    /// An object, which is a value. Any string may be a name there, and a block has no further ones.
+    /// An object value. Any string may be used as a name in an object, and nested blocks take no labels.
     Object,
 }
 
-/// A parser that calls itself once for each [`Level`].
+/// A recursive descent parser, which recurses once per nesting [`Level`].
 pub(super) struct Parser<'a> {
     text: &'a str,
     language: Language,
     tokens: Tokens<'a>,
     /// The offset of the last token.
     last: usize,
-    /// The offsets of all names so far.
+    /// The offsets of all names parsed so far.
     names: Vec<usize>,
 }
 
@@ -36,7 +36,7 @@ impl<'a> Parser<'a> {
         Self { text, language, tokens: Tokens::new(text), last: 0, names: Vec::new() }
     }
 
-    /// Lets strings have quotes within `${}`.
+    /// Allows quotes inside `${}` in strings.
     pub(super) const fn with_interpolation(mut self) -> Self {
         self.tokens.has_interpolation = true;
         self
@@ -45,14 +45,15 @@ impl<'a> Parser<'a> {
     /// Parses the text.
     pub(super) fn parse(&mut self) -> Result<Tree, Malformed> {
         self.fields(Level::TOP, Within::Text).map_err(|error| {
-            // A character that HCL does not have explains more than what does not fit before it.
+            // Prefer a lexical error anywhere in the text, because it is usually more informative than an earlier parse
+            // error.
             let mut tokens = Tokens::new(self.text);
             std::iter::from_fn(|| tokens.next().transpose()).find_map(Result::err).unwrap_or(error)
         })
     }
 
-    /// Returns the offsets of the names in a text that is a single value, such as JSON, or in one that has fields. They are in the order
-    /// in which the tree has the names, each before those within its value.
+    /// Returns the offsets of all names in a text. The order is the same as in the tree: a name comes before the names
+    /// nested in its value. The text is either a single value, as in JSON, or a list of fields.
     pub(super) fn names(mut self) -> Result<Vec<usize>, Malformed> {
         if self.text.trim_start().starts_with('{') {
             self.value(Level::TOP)?;
@@ -62,7 +63,7 @@ impl<'a> Parser<'a> {
         Ok(self.names)
     }
 
-    /// Reads fields up to the end of what they stand in. Commas between them mean nothing.
+    /// Parses fields up to the end of the enclosing construct. Commas between fields are ignored.
     fn fields(&mut self, level: Level, within: Within) -> Result<Tree, Malformed> {
         let (mut fields, mut attributes) = (Vec::new(), BTreeSet::new());
         loop {
@@ -76,7 +77,7 @@ impl<'a> Parser<'a> {
             let name = self.name(at, token, within)?;
             self.names.push(at);
             let (value, is_attribute) = self.value_or_block(level, within)?;
-            // In an object, a string and a word are two names.
+            // In an object, a quoted and an unquoted name count as different names.
             let is_string = within == Within::Object && matches!(token, Token::Text(_));
             let is_unique = is_attribute && self.language == Language::Rules;
             if is_unique && !attributes.insert((is_string, name.clone())) {
@@ -92,7 +93,7 @@ impl<'a> Parser<'a> {
             Token::Text(_) if self.language == Language::Whole => self.string(at, token),
             Token::Word(word) if self.language == Language::Whole && is_dotted(word) => Ok(word.to_owned()),
             Token::Text(_) if is_object => self.string(at, token),
-            // These are values there.
+            // In an object, these words are values and cannot be names.
             Token::Word(word @ ("true" | "false" | "null")) if is_object => {
                 Err(self.malformed(at, &format!("{word} must be quoted to be used as a name")))
             }
@@ -104,8 +105,8 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Reads what follows a name: the value of an attribute, or further names and a block. Returns whether it may be there
-    /// only once.
+    /// Parses the part of a field after its name: either an attribute's value, or optional labels and a block. Also
+    /// returns whether the field is an attribute, because attribute names must be unique.
     fn value_or_block(&mut self, level: Level, within: Within) -> Result<(Tree, bool), Malformed> {
         let is_object = within == Within::Object;
         let (mut inner, mut names) = (level, Vec::new());
@@ -141,7 +142,7 @@ impl<'a> Parser<'a> {
         self.value_of(at, token, level)
     }
 
-    /// Reads a value that begins with a token.
+    /// Parses a value that starts with `token`.
     fn value_of(&mut self, at: usize, token: Token<'_>, level: Level) -> Result<Tree, Malformed> {
         match token {
             Token::Punctuation('{') => self.fields(self.below(at, level)?, Within::Object),
@@ -158,7 +159,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Reads the items of a list.
+    /// Parses the items of a list.
     fn items(&mut self, level: Level) -> Result<Tree, Malformed> {
         let (mut items, mut is_separated) = (Vec::new(), true);
         loop {
@@ -199,13 +200,13 @@ impl<'a> Parser<'a> {
     }
 }
 
-/// The range of whole numbers: those of 64 bits, with or without a sign.
-const WHOLE: Range<f64> = -9_223_372_036_854_775_808.0..18_446_744_073_709_551_616.0;
+/// The range of values that fit in an `i64` or a `u64`.
+const INTEGER_RANGE: Range<f64> = -9_223_372_036_854_775_808.0..18_446_744_073_709_551_616.0;
 
-/// Parses a number; returns `None` if it is none, or too large.
+/// Parses a number. Returns `None` if `word` is not a number or is too large.
 fn number(word: &str) -> Option<Number> {
     let digits = word.strip_prefix('-').unwrap_or(word);
-    // Rust takes more for a number, such as `.5`.
+    // Rust's parser accepts more forms than HCL, such as `.5`.
     let is_number = digits.starts_with(|c: char| c.is_ascii_digit())
         && digits.ends_with(|c: char| c.is_ascii_digit())
         && !digits.contains(".e")
@@ -215,14 +216,18 @@ fn number(word: &str) -> Option<Number> {
     }
     let whole = word.parse::<u64>().map(Number::from).or_else(|_| word.parse::<i64>().map(Number::from));
     whole.ok().or_else(|| match word.parse::<f64>().ok()? {
-        // What is written as `3.0` or `1e3` is a whole number, too.
-        number if number.fract() == 0.0 && (WHOLE.start..0.0).contains(&number) => Some(Number::from(number as i64)),
-        number if number.fract() == 0.0 && (0.0..WHOLE.end).contains(&number) => Some(Number::from(number as u64)),
+        // Numbers such as `3.0` and `1e3` are integers too.
+        number if number.fract() == 0.0 && (INTEGER_RANGE.start..0.0).contains(&number) => {
+            Some(Number::from(number as i64))
+        }
+        number if number.fract() == 0.0 && (0.0..INTEGER_RANGE.end).contains(&number) => {
+            Some(Number::from(number as u64))
+        }
         number => Number::from_f64(number),
     })
 }
 
-/// Parses a whole number such as `0x1F90`.
+/// Parses a hexadecimal integer such as `0x1F90`.
 fn hexadecimal(word: &str) -> Option<Number> {
     let digits = word.strip_prefix("0x").or_else(|| word.strip_prefix("0X"))?;
     let is_number = digits.bytes().all(|digit| digit.is_ascii_hexdigit());

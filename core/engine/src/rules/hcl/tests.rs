@@ -1,4 +1,4 @@
-//! Texts in HCL, as people write them.
+//! Tests of the HCL parser with the styles that users write.
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -35,7 +35,7 @@ fn values_of_all_types_are_read() {
 }
 
 #[test]
-fn expressions_are_refused_at_once() {
+fn expressions_are_rejected() {
     let said = |text: &str| read(text).unwrap_err().to_string();
     assert_eq!(said("a = b"), "At 1:5: b is not a valid value: strings must be quoted");
     assert_eq!(said("a = [1 -2]"), "At 1:8: missing comma before this element");
@@ -44,7 +44,7 @@ fn expressions_are_refused_at_once() {
 }
 
 #[test]
-fn here_documents_are_texts_of_several_lines() {
+fn heredocs_are_multiline_strings() {
     let text = "a = <<EOF\nkey \"x\" { ${y} }\n  two\nEOF\nb = <<-END\n    one\n      two\n    END\nc = 1";
     assert_eq!(value(text), json!({ "a": "key \"x\" { ${y} }\n  two\n", "b": "one\n  two\n", "c": 1 }));
     assert_eq!(
@@ -55,7 +55,7 @@ fn here_documents_are_texts_of_several_lines() {
 }
 
 #[test]
-fn configurations_have_forms_that_rules_may_not_have() {
+fn configurations_accept_forms_that_rules_reject() {
     for (text, expected) in [
         ("dns { ttl { \"*\" = \"5s\" } }", json!({ "dns": { "ttl": { "*": "5s" } } })),
         ("node_meta { \"a/b\" = \"c\" \"2nd\" = \"d\" }", json!({ "node_meta": { "a/b": "c", "2nd": "d" } })),
@@ -104,7 +104,7 @@ fn tree() -> impl Strategy<Value = Tree> {
     fields(value.boxed())
 }
 
-/// Writes trees in many styles. Each choice takes one of the numbers.
+/// Prints trees in varying styles. Each style decision consumes one number from `choices`.
 struct Writer {
     choices: std::iter::Cycle<std::vec::IntoIter<usize>>,
     text: String,
@@ -145,7 +145,8 @@ impl Writer {
         }
     }
 
-    /// Writes a block, for which an object with one object in it may have a further name.
+    /// Prints a block. If an object contains nothing but one nested object, the two may be printed as one labeled
+    /// block.
     fn block(&mut self, value: &Tree) {
         let Tree::Fields(fields) = value else { panic!("{value:?}") };
         match &fields[..] {
@@ -196,7 +197,7 @@ proptest! {
     })]
 
     #[test]
-    fn a_tree_is_read_as_it_was_written(tree in tree(), choices in prop::collection::vec(any::<usize>(), 1..60)) {
+    fn printed_tree_round_trips(tree in tree(), choices in prop::collection::vec(any::<usize>(), 1..60)) {
         let Tree::Fields(fields) = &tree else { panic!("{tree:?}") };
         let mut writer = Writer { choices: choices.into_iter().cycle(), text: String::new() };
         writer.fields(fields);
@@ -207,7 +208,7 @@ proptest! {
     }
 
     #[test]
-    fn any_text_is_read_or_refused(pieces in prop::collection::vec("[a-c{}=,:\\[\\]\"\\\\.0-9x<\n#/* -]{1,3}|<<E\n|\"a\"", 0..30)) {
+    fn arbitrary_input_never_panics(pieces in prop::collection::vec("[a-c{}=,:\\[\\]\"\\\\.0-9x<\n#/* -]{1,3}|<<E\n|\"a\"", 0..30)) {
         let text = pieces.concat();
         let names = positions(&text).len();
         prop_assert!(names <= text.len());

@@ -1,4 +1,4 @@
-//! Tokens of HCL's first version.
+//! The lexer for HCL version 1.
 
 use std::fmt;
 use std::iter::Peekable;
@@ -8,21 +8,21 @@ use unicode_ident::{is_xid_continue, is_xid_start};
 
 use super::{Language, Malformed};
 
-/// A token of the text.
+/// A lexical token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Token<'a> {
-    /// A name, a number or the like.
+    /// An unquoted word, such as a name or a number.
     Word(&'a str),
-    /// A string with its quotes.
+    /// A string, including its quotes.
     Text(&'a str),
-    /// The lines of a here-document, and the indentation of its end.
+    /// The lines of a heredoc, and the indentation to strip from each line.
     Lines(&'a str, &'a str),
     /// One of `{}[]=:,`.
     Punctuation(char),
 }
 
 impl Token<'_> {
-    /// Returns the content of a string or a here-document, or the reason why it has none.
+    /// Returns the contents of a string or heredoc. Fails for other tokens and for invalid escapes.
     pub(super) fn string(self, language: Language) -> Result<String, String> {
         match self {
             Token::Text(quoted) => unescaped(&quoted[1..quoted.len() - 1], language),
@@ -45,11 +45,11 @@ impl fmt::Display for Token<'_> {
     }
 }
 
-/// The tokens of a text, without comments.
+/// A lexer that yields the tokens of a text and skips comments.
 pub(super) struct Tokens<'a> {
     text: &'a str,
     chars: Peekable<CharIndices<'a>>,
-    /// Whether a quote within `${}` belongs to the string around it.
+    /// Whether a quote inside `${}` is part of the enclosing string instead of ending it.
     pub(super) has_interpolation: bool,
 }
 
@@ -58,7 +58,7 @@ impl<'a> Tokens<'a> {
         Self { text, chars: text.char_indices().peekable(), has_interpolation: false }
     }
 
-    /// Returns the next token and its offset; `None` at the end of the text.
+    /// Returns the next token and its offset, or `None` at the end of the text.
     pub(super) fn next(&mut self) -> Result<Option<(usize, Token<'a>)>, Malformed> {
         while let Some((at, c)) = self.chars.next() {
             return Ok(Some((
@@ -121,7 +121,8 @@ impl<'a> Tokens<'a> {
         Err(Malformed::at(self.text, at, "unterminated string: the closing quote must be on the same line"))
     }
 
-    /// Reads `<<EOF` and the lines up to `EOF`. After `<<-`, they are indented as their end is.
+    /// Reads a heredoc from `<<EOF` to the closing `EOF`. With `<<-`, the closing marker's indentation is stripped from
+    /// each line.
     fn here_document(&mut self, at: usize) -> Result<Token<'a>, Malformed> {
         let illegal = || Malformed::at(self.text, at, "illegal character '<'");
         let (head, body) = self.text[at..].split_once('\n').ok_or_else(illegal)?;
@@ -154,19 +155,19 @@ fn is_word_char(c: char) -> bool {
     c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | '+')
 }
 
-/// Returns whether a word can be a name.
+/// Returns whether `word` is a valid name.
 pub(super) fn is_identifier(word: &str) -> bool {
     let mut chars = word.chars();
     chars.next().is_some_and(|first| first == '_' || is_xid_start(first))
         && chars.all(|c| c == '-' || is_xid_continue(c))
 }
 
-/// Returns whether a word can be a name where names may have dots.
+/// Returns whether `word` is a valid name when dots are allowed.
 pub(super) fn is_dotted(word: &str) -> bool {
     !word.starts_with('.') && is_identifier(&word.replace('.', "_"))
 }
 
-/// Replaces the escapes of a string. `${` has no meaning in HCL's first version.
+/// Resolves the escape sequences in a string. `${` has no special meaning in HCL version 1.
 fn unescaped(text: &str, language: Language) -> Result<String, String> {
     let (mut unescaped, mut rest) = (Vec::with_capacity(text.len()), text);
     while let Some((plain, escape)) = rest.split_once('\\') {
@@ -179,7 +180,7 @@ fn unescaped(text: &str, language: Language) -> Result<String, String> {
         };
         let character =
             |length| Some((number(1, length, 16).and_then(char::from_u32)?.to_string().into_bytes(), 1 + length));
-        // A part of a character may be written as a byte.
+        // A byte escape may encode only part of a UTF-8 character.
         let byte =
             |begin, length, radix| Some((vec![u8::try_from(number(begin, length, radix)?).ok()?], begin + length));
         let plain = |byte| Some((vec![byte], 1));
@@ -196,7 +197,7 @@ fn unescaped(text: &str, language: Language) -> Result<String, String> {
                 'b' => plain(8),
                 'v' => plain(11),
                 'f' => plain(12),
-                // JSON has it.
+                // This escape comes from JSON.
                 '/' => plain(b'/'),
                 'x' => byte(1, 2, 16),
                 '0'..='7' => byte(0, 3, 8),

@@ -1,4 +1,4 @@
-//! The syntax tree of a text in HCL or JSON, and how deep it may be.
+//! The syntax tree for HCL and JSON, and the limit on its depth.
 
 use std::fmt;
 
@@ -6,31 +6,31 @@ use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::Number;
 
-/// The maximum depth of a text's tree. Configurations, rules and requests need half of it.
+/// The maximum depth of a syntax tree. Valid configurations, rules and requests need at most half of this depth.
 pub const MAX_LEVELS: usize = 16;
 
-/// The depth of a place in the tree of a text that is being parsed. Each opening bracket adds a level, and so does each further
-/// name before a block of HCL: `a b {}` stands for `{"a": {"b": {}}}`.
+/// The current nesting depth during parsing. Each opening bracket adds a level, and so does each label of an HCL block:
+/// `a b {}` is equivalent to `{"a": {"b": {}}}`.
 ///
-/// All parsers of texts that nest count by this type, whatever the language: code that walks a tree, or drops it, calls itself
-/// for each level, and a stack that overflows ends the process. The agent applies rules of tokens from its log, so they would end
-/// it again at each start.
+/// Every parser of nested input uses this type to limit the depth. Walking or dropping a tree recurses once per level,
+/// and a stack overflow aborts the process. Token rules are replayed from the log, so an overflow would crash the agent
+/// again on every restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Level(usize);
 
-/// The error for a text whose tree would be deeper than [`MAX_LEVELS`].
+/// The error for input that is nested deeper than [`MAX_LEVELS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("nested too deeply: the limit is {MAX_LEVELS} levels")]
 pub struct TooDeep;
 
 impl Level {
-    /// Outside of all brackets.
+    /// The top level, outside all brackets.
     pub const TOP: Self = Self(0);
 
     /// Returns the next deeper level.
     ///
     /// # Errors
-    /// Fails if there is none.
+    /// Fails if that level would exceed the limit.
     pub fn below(self) -> Result<Self, TooDeep> {
         if self.0 < MAX_LEVELS { Ok(Self(self.0 + 1)) } else { Err(TooDeep) }
     }
@@ -39,7 +39,7 @@ impl Level {
 /// A node of the syntax tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Tree {
-    /// Nothing.
+    /// `null`.
     Null,
     /// `true` or `false`.
     Bool(bool),
@@ -49,18 +49,18 @@ pub enum Tree {
     Text(String),
     /// A list.
     List(Vec<Self>),
-    /// The attributes and blocks of an object, in their order. A name may be there several times.
+    /// The attributes and blocks of an object, in source order. A name may appear more than once.
     Fields(Vec<(String, Self)>),
 }
 
-/// Reads JSON. A field that is there twice counts twice, as in HCL: a `deny` must not vanish.
+/// Deserializes JSON. All duplicate fields are kept, as in HCL, so that a `deny` rule cannot be lost.
 impl<'de> Deserialize<'de> for Tree {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Level::TOP.deserialize(deserializer)
     }
 }
 
-/// Reads a value at this level.
+/// Deserializes a value at this nesting depth.
 impl<'de> DeserializeSeed<'de> for Level {
     type Value = Tree;
 

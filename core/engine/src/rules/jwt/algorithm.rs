@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::error::{Error, excerpt};
 
-/// A public-key signing algorithm of RFC 7518 or RFC 8037. `none` and HMAC cannot be represented.
+/// A public-key signing algorithm from RFC 7518 or RFC 8037. This type cannot represent `none` or HMAC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Algorithm {

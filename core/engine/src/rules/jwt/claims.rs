@@ -1,4 +1,4 @@
-//! The claims of a verified JWT: the rules for time, issuer and audience, and the mapping to an identity.
+//! Validates the time, issuer and audience claims of a verified JWT, and maps its claims to an identity.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,34 +13,34 @@ const DEFAULT_CLOCK_SKEW_SECONDS: i64 = 60;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claims(pub(super) Value);
 
-/// The requirements of an auth method for the claims of a JWT.
+/// An auth method's requirements for the claims of a JWT.
 ///
-/// The leeways are in nanoseconds, as in the method's configuration. Zero selects the default, and a negative value
-/// means no leeway.
+/// The leeways are in nanoseconds, as in the auth method's configuration. Zero selects the default, and a negative
+/// value means no leeway.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Expectations<'a> {
     /// The required `iss` claim. If it is empty, every issuer is accepted.
     pub issuer: &'a str,
-    /// The audiences, one of which the `aud` claim must contain.
+    /// The accepted audiences. The `aud` claim must contain at least one of them.
     pub audiences: &'a [String],
-    /// Whether a JWT may have an `aud` claim although `audiences` is empty.
+    /// Whether to accept a JWT that has an `aud` claim even if `audiences` is empty.
     pub allow_unbound_audience: bool,
-    /// The lifetime of a JWT without `exp`. The default is 150 s.
+    /// The assumed lifetime of a JWT that has no `exp` claim. The default is 150 s.
     pub expiration_leeway: i64,
-    /// The time before `exp` from which a JWT without `nbf` and `iat` is valid. The default is 150 s.
+    /// How long before `exp` a JWT becomes valid if it has neither an `nbf` nor an `iat` claim. The default is 150 s.
     pub not_before_leeway: i64,
     /// The tolerated difference between the clocks of the issuer and the server. The default is 60 s.
     pub clock_skew_leeway: i64,
 }
 
-/// The mapped claims of a JWT, which binding rules read.
+/// The claims of a JWT after the auth method's mappings have been applied. Binding rules read these values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Identity {
-    /// The results of `ClaimMappings` by name. A claim that the JWT lacks has no entry.
+    /// The values that `ClaimMappings` produced, by name. A claim that is missing from the JWT has no entry.
     pub values: BTreeMap<String, String>,
-    /// The results of `ListClaimMappings` by name. A claim that the JWT lacks has no entry.
+    /// The lists that `ListClaimMappings` produced, by name. A claim that is missing from the JWT has no entry.
     pub lists: BTreeMap<String, Vec<String>>,
 }
 
@@ -96,11 +96,12 @@ impl Claims {
         if is_accepted { Ok(()) } else { Err(Error::WrongAudience) }
     }
 
-    /// Applies `ClaimMappings` (`values`) and `ListClaimMappings` (`lists`), which map claims to names. A claim that
-    /// begins with `/` is a JSON pointer.
+    /// Maps the claims to names. `values` is the method's `ClaimMappings`, and `lists` is its `ListClaimMappings`. A
+    /// claim that begins with `/` is a JSON pointer.
     ///
     /// # Errors
-    /// Fails if a claim in `values` is an object or a list, or if a claim in `lists` is or contains an object.
+    /// Fails if a claim in `values` is an object or a list. Also fails if a claim in `lists` is an object or contains
+    /// one.
     pub fn map(&self, values: &BTreeMap<String, String>, lists: &BTreeMap<String, String>) -> Result<Identity, Error> {
         let mut identity = Identity::default();
         for (claim, name) in values {
@@ -127,10 +128,10 @@ impl Claims {
     }
 }
 
-/// Checks `ClaimMappings` or `ListClaimMappings`. `field` is the name of the field.
+/// Validates `ClaimMappings` or `ListClaimMappings`. `field` is the name to use in the error.
 ///
 /// # Errors
-/// Fails if two claims are mapped to one name.
+/// Fails if two claims are mapped to the same name.
 pub fn check_mappings(field: &str, mappings: &BTreeMap<String, String>) -> Result<(), Error> {
     let mut names = BTreeSet::new();
     match mappings.values().find(|name| !names.insert(*name)) {
@@ -153,7 +154,7 @@ fn elements(value: &Value) -> &[Value] {
     }
 }
 
-/// Returns the text of a string, a boolean or a number. A number loses its fraction.
+/// Converts a string, boolean or number to text. A number is truncated to an integer.
 fn scalar(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),

@@ -41,13 +41,14 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Returns the encoded `SubjectPublicKeyInfo` of an X.509 certificate, followed by the certificate's later fields.
+/// Returns the part of an X.509 certificate that starts at its `SubjectPublicKeyInfo`. The result includes the fields
+/// that follow.
 pub(super) fn certificate_key_info(der: &[u8]) -> Result<&[u8], &'static str> {
     let mut fields = Reader(der).sequence()?.sequence()?;
     if fields.0.first() == Some(&CERTIFICATE_VERSION) {
         fields.take(CERTIFICATE_VERSION)?;
     }
-    // The serial number, the signature algorithm, the issuer, the validity and the subject.
+    // Skip the serial number, signature algorithm, issuer, validity and subject.
     for tag in [INTEGER, SEQUENCE, SEQUENCE, SEQUENCE, SEQUENCE] {
         fields.take(tag)?;
     }

@@ -22,11 +22,11 @@ impl Discovery {
         format!("{}/.well-known/openid-configuration", base.trim_end_matches('/'))
     }
 
-    /// Parses the document that was fetched for the `OIDCDiscoveryURL` `base`.
+    /// Parses a fetched discovery document. `base` is the provider's `OIDCDiscoveryURL`.
     ///
     /// # Errors
-    /// Fails if the document is malformed, names another issuer than `base`, or would have the keys of an HTTPS
-    /// provider fetched without TLS.
+    /// Fails if the document is malformed, if its issuer differs from `base`, or if an HTTPS provider's `jwks_uri` does
+    /// not use TLS.
     pub fn parse(base: &str, body: &[u8]) -> Result<Self, Error> {
         const WHAT: &str = "discovery document";
         let document: Self = parse_document(WHAT, body)?;

@@ -1,8 +1,8 @@
-//! The reasons for which a JWT, a key or a document is rejected.
+//! The errors for rejected JWTs, keys and fetched documents.
 
 use super::{Algorithm, MAX_JWT_BYTES, MAX_KEYS};
 
-/// The reason for which a JWT, a key or a fetched document is rejected. No message contains the JWT.
+/// The reason why a JWT, a key or a fetched document was rejected. The messages never contain the JWT.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -12,15 +12,15 @@ pub enum Error {
     /// The text is not a signed JWT in compact form.
     #[error("the JWT is malformed: {0}")]
     Malformed(&'static str),
-    /// Lictor does not verify this algorithm.
+    /// The signing algorithm is not supported.
     #[error("the signing algorithm {name:?} {problem}: use {}", Algorithm::list(&Algorithm::ALL))]
     UnsupportedAlgorithm {
         /// The name of the algorithm, shortened if necessary.
         name: String,
-        /// The reason.
+        /// Why the algorithm is not supported.
         problem: &'static str,
     },
-    /// The auth method does not list the algorithm of the JWT.
+    /// The auth method does not allow the JWT's algorithm.
     #[error(
         "the JWT is signed with {used}, but the auth method allows only {}: add {used} to JWTSupportedAlgs",
         Algorithm::list(allowed)
@@ -28,10 +28,10 @@ pub enum Error {
     AlgorithmNotAllowed {
         /// The algorithm of the JWT.
         used: Algorithm,
-        /// The algorithms of the auth method.
+        /// The algorithms that the auth method allows.
         allowed: Vec<Algorithm>,
     },
-    /// No key verifies the signature. If the keys were fetched, the issuer may have rotated them since.
+    /// No key verifies the signature. If the keys were fetched, the issuer may have rotated them after the fetch.
     #[error("no key of the auth method verifies the signature of the JWT: check the keys and the token's issuer")]
     NoMatchingKey,
     /// The JWT has no claim that limits its lifetime.
@@ -40,25 +40,26 @@ pub enum Error {
     /// The JWT has expired.
     #[error("the JWT expired {0} s ago: get a new one, or check the clocks")]
     Expired(u64),
-    /// The JWT is valid only in the future.
+    /// The JWT is not valid yet.
     #[error("the JWT is not valid for another {0} s: check the clocks of the issuer and the servers")]
     NotYetValid(u64),
-    /// The JWT has only `exp`, which is further ahead than `NotBeforeLeeway` allows.
+    /// The JWT expires too far in the future. Its only time claim is `exp`, so `NotBeforeLeeway` limits how long before
+    /// `exp` it becomes valid.
     #[error(
-        "the JWT has neither iat nor nbf, so it is valid only shortly before exp, in {0} s: issue it with iat or nbf, \
-         or raise the auth method's NotBeforeLeeway"
+        "the JWT is not valid for another {0} s, because a JWT without an iat or nbf claim is valid only shortly \
+         before it expires: issue it with iat or nbf, or raise the auth method's NotBeforeLeeway"
     )]
     NoStart(u64),
-    /// The JWT names another issuer than the auth method expects.
+    /// The JWT's issuer differs from the one that the auth method expects.
     #[error("the JWT has the issuer {0:?}, which the auth method does not accept: check BoundIssuer")]
     WrongIssuer(String),
-    /// The JWT names none of the audiences of the auth method.
+    /// The JWT contains none of the auth method's audiences.
     #[error("the aud claim of the JWT contains none of the auth method's BoundAudiences")]
     WrongAudience,
-    /// The JWT is meant for a particular audience, and the auth method has none.
+    /// The JWT has an audience, but the auth method specifies none.
     #[error("the JWT has an aud claim, but the auth method has no BoundAudiences: add the audience to the method")]
     UnboundAudience,
-    /// A claim has a type that its use does not allow.
+    /// A claim has the wrong type.
     #[error("the claim {claim:?} of the JWT must be {expected}")]
     InvalidClaim {
         /// The name of the claim, or its JSON pointer.
@@ -66,10 +67,10 @@ pub enum Error {
         /// The allowed types.
         expected: &'static str,
     },
-    /// Two claims are mapped to one name.
+    /// Two claims are mapped to the same name.
     #[error("{field} maps more than one claim to {name:?}: give each claim its own name")]
     DuplicateMapping {
-        /// The field of the auth method.
+        /// The auth method's field that contains the mappings.
         field: String,
         /// The repeated name.
         name: String,
@@ -77,15 +78,15 @@ pub enum Error {
     /// An element of `JWTValidationPubKeys` is unusable.
     #[error("key {position} of JWTValidationPubKeys is invalid: {problem}")]
     InvalidKey {
-        /// The position in the list, counted from 1.
+        /// The key's position in the list, starting at 1.
         position: usize,
-        /// The reason.
+        /// Why the key is invalid.
         problem: &'static str,
     },
     /// There are more than [`MAX_KEYS`] keys.
     #[error("there are more than {MAX_KEYS} keys: remove the keys that no longer sign tokens")]
     TooManyKeys,
-    /// The certificate of a certificate authority is unusable.
+    /// A CA certificate is invalid.
     #[error("the CA certificate is invalid: {0}")]
     InvalidCa(&'static str),
     /// A key set or a discovery document is unusable.
@@ -93,12 +94,12 @@ pub enum Error {
     InvalidDocument {
         /// The kind of document.
         what: &'static str,
-        /// The reason.
+        /// Why the document is invalid.
         problem: String,
     },
 }
 
-/// Returns the beginning of a text from outside, so that an error message stays short.
+/// Truncates untrusted text, so that error messages stay short.
 pub(super) fn excerpt(text: &str) -> String {
     text.chars().take(128).collect()
 }

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::signature::{PublicKey, UNSUPPORTED_P521, UNSUPPORTED_TYPE};
 use super::{Error, Jwt, MAX_KEYS, decode_base64url, der, parse_document};
 
-/// The public keys with which an auth method verifies JWTs.
+/// The public keys that an auth method uses to verify JWTs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeySet {
     keys: Vec<Key>,
@@ -15,13 +15,13 @@ pub struct KeySet {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Key {
-    /// The `kid` of the key. A key without one is tried for every JWT.
+    /// The ID of the key (`kid`). A key without an ID is tried for every JWT.
     id: Option<String>,
     public: PublicKey,
 }
 
 impl KeySet {
-    /// Reads `JWTValidationPubKeys`. Every PEM block of each text is a public key or a certificate.
+    /// Parses `JWTValidationPubKeys`. Each PEM block in `texts` must be a public key or a certificate.
     ///
     /// # Errors
     /// Fails if a text has no block, if a block has no supported key, or if there are more than [`MAX_KEYS`] blocks.
@@ -66,23 +66,24 @@ impl KeySet {
         Ok(Self { keys })
     }
 
-    /// Returns the number of keys that [`Jwt::verify`] would try, which is the most signature checks that it performs.
+    /// Returns the number of keys that [`Jwt::verify`] would try. This is an upper bound on the number of signature
+    /// checks.
     #[must_use]
     pub fn candidates(&self, jwt: &Jwt) -> usize {
         self.matching(jwt).count()
     }
 
-    /// Returns the keys whose ID and type fit the header of the JWT.
+    /// Returns the keys whose ID and type match the JWT's header.
     pub(super) fn matching<'a>(&'a self, jwt: &'a Jwt) -> impl Iterator<Item = &'a PublicKey> {
         let has_id = |key: &&Key| jwt.key_id.is_none() || key.id.is_none() || key.id == jwt.key_id;
         self.keys.iter().filter(has_id).map(|key| &key.public).filter(|key| key.fits(jwt.algorithm))
     }
 }
 
-/// Checks that a text consists of PEM certificates, as `JWKSCACert` and `OIDCDiscoveryCACert` must.
+/// Checks that a text consists of PEM certificates, as required for `JWKSCACert` and `OIDCDiscoveryCACert`.
 ///
 /// # Errors
-/// Fails if the text has no certificate, a damaged one, or another kind of block.
+/// Fails if the text contains no certificate, a damaged certificate, or another kind of block.
 pub fn check_ca_pem(text: &str) -> Result<(), Error> {
     let check = || {
         for (label, data) in pem_blocks(text)? {

@@ -29,7 +29,7 @@ pub const MAX_JWT_BYTES: usize = 16 * 1024;
 /// The maximum size of a JSON Web Key Set (JWKS) or an OpenID Connect discovery document.
 pub const MAX_DOCUMENT_BYTES: usize = 256 * 1024;
 
-/// The maximum number of keys of an auth method. It bounds the signature checks that one login can cause.
+/// The maximum number of keys per auth method. It limits the number of signature checks that one login can cause.
 pub const MAX_KEYS: usize = 64;
 
 /// Decodes the URL-safe base64 of JWTs and key sets. Some issuers add padding, although RFC 7515 omits it.
@@ -45,7 +45,8 @@ fn parse_document<T: serde::de::DeserializeOwned>(what: &'static str, body: &[u8
         return Err(invalid(format!("it has more than {MAX_DOCUMENT_BYTES} bytes")));
     }
     let json = body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body);
-    // The message of serde can quote the body, which may come from a host that the caller cannot reach directly.
+    // Do not pass on serde's message, which can quote the body. The body may come from a host that the caller cannot
+    // reach directly.
     serde_json::from_slice(json).map_err(|error| {
         let problem = if error.is_data() { "a field is missing or has the wrong type" } else { "it is not JSON" };
         invalid(format!("{problem} (line {}, column {})", error.line(), error.column()))

@@ -1,4 +1,4 @@
-//! Public keys and the verification of signatures. This is the engine's only use of `ring`, and needs no randomness.
+//! Public keys and signature verification. This module is the engine's only use of `ring`, and it needs no randomness.
 
 use ring::signature::{self as ring_signature, RsaPublicKeyComponents, UnparsedPublicKey};
 
@@ -10,14 +10,14 @@ pub(super) const UNSUPPORTED_P521: &str = "P-521 keys (ES512) are not supported:
 /// A public key whose size has been validated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum PublicKey {
-    /// The numbers are big-endian, without leading zeros.
+    /// An RSA key. The numbers are big-endian, without leading zeros.
     Rsa {
         modulus: Vec<u8>,
         exponent: Vec<u8>,
     },
-    /// An uncompressed point.
+    /// A P-256 key, as an uncompressed point.
     P256(Vec<u8>),
-    /// An uncompressed point.
+    /// A P-384 key, as an uncompressed point.
     P384(Vec<u8>),
     Ed25519(Vec<u8>),
 }
@@ -57,7 +57,7 @@ impl PublicKey {
         }
     }
 
-    /// Returns whether this key made the signature. A key of another type than the algorithm needs never matches.
+    /// Returns whether `signature` is valid for this key. A key of the wrong type for the algorithm never matches.
     pub(super) fn verifies(&self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> bool {
         let verified = match (self, algorithm) {
             (Self::Rsa { modulus, exponent }, _) => {

@@ -1,4 +1,5 @@
-//! Tests of JWT verification. `vectors.json` holds public keys, and JWTs that OpenSSL signed with their private keys.
+//! Tests of JWT verification. `vectors.json` holds public keys and JWTs. OpenSSL signed the JWTs with the matching
+//! private keys.
 
 use std::collections::BTreeMap;
 
@@ -97,7 +98,7 @@ fn malformed_and_oversized_tokens_are_rejected() {
 }
 
 #[test]
-fn pem_keys_are_read_as_people_save_them() {
+fn common_pem_variants_are_accepted() {
     for (text, algorithm) in [
         (pem("pkcs1"), "RS256"),
         (pem("certificate"), "ES256"),

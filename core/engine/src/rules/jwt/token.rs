@@ -11,7 +11,7 @@ use super::{Algorithm, Claims, Error, KeySet, MAX_JWT_BYTES, decode_base64url};
 pub struct Jwt {
     pub(super) algorithm: Algorithm,
     pub(super) key_id: Option<String>,
-    /// The header and the payload as they were received, which is the text that the signature covers.
+    /// The header and payload exactly as received, which is the text that the signature covers.
     signed: String,
     /// The claims, a JSON object.
     payload: Value,
@@ -56,7 +56,7 @@ impl Jwt {
         })
     }
 
-    /// Checks the algorithm alone, so that a caller can reject the JWT before it fetches keys.
+    /// Checks only the algorithm, so that a caller can reject the JWT before it fetches keys.
     ///
     /// # Errors
     /// Fails if the algorithm of the JWT is not in `allowed`.

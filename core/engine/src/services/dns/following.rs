@@ -1,37 +1,38 @@
-//! Other names in answers: an answer is whole once it says where they lead.
+//! Completes a DNS answer by resolving the target host names of its CNAME, SRV and NS records.
 
 use std::collections::BTreeSet;
 
 use super::{Answer, Data, Kind, Question, Record};
 
-/// Most questions about other names for the sake of one answer. A chain of names may go in circles.
+/// The maximum number of follow-up questions for one answer. The limit is needed because a CNAME chain may never end.
 const MAX_QUESTIONS: usize = 32;
 
-/// An answer, and the way behind the names that it leads to (RFC 1034 section 4.3.2, step 3a). Stub resolvers such as glibc's do not go
-/// on by themselves.
+/// A DNS answer that is being completed by resolving its target names (RFC 1034 section 4.3.2, step 3a). Stub resolvers
+/// such as glibc's do not follow these names themselves.
 #[derive(Clone, Debug)]
 pub struct Following {
     question: Question,
     answer: Answer,
-    /// Names that were asked for, in lower case.
+    /// The names that have already been queried, in lowercase.
     asked: BTreeSet<String>,
-    /// Questions that may still be asked.
+    /// The number of follow-up questions that may still be asked.
     left: usize,
 }
 
 impl Following {
-    /// Begins with the answer to a question.
+    /// Starts the resolution with the initial answer to `question`.
     #[must_use]
     pub fn new(question: &Question, answer: Answer) -> Self {
         Self { question: question.clone(), answer, asked: BTreeSet::new(), left: MAX_QUESTIONS }
     }
 
-    /// Returns questions about the names that the answer leads to without saying where they are. Without any, it is whole.
+    /// Returns a follow-up question for each unresolved target name. A name is unresolved if the answer has no records
+    /// for it yet. An empty list means that the answer is complete.
     pub fn questions(&mut self) -> Vec<Question> {
         let kinds = self.kinds();
         let Answer { answers, additionals, .. } = &self.answer;
         let targets = answers.iter().chain(additionals).filter_map(Record::target);
-        // Hosts of the cluster come with their addresses: most answers end here.
+        // Hosts in the cluster already come with their addresses, so most answers need no follow-up.
         let known: BTreeSet<&str> = answers.iter().chain(additionals).map(|record| &*record.name).collect();
         let open: BTreeSet<&str> = targets.filter(|_| !kinds.is_empty()).filter(|name| !known.contains(name)).collect();
         let mut questions = Vec::new();
@@ -51,14 +52,14 @@ impl Following {
         questions
     }
 
-    /// Adds what others have answered to one of the questions.
+    /// Adds the records that were found for a follow-up question.
     pub fn add(&mut self, question: &Question, found: Vec<Record>) {
         let section = match self.question.kind {
             Kind::A | Kind::Aaaa => &mut self.answer.answers,
             _ => &mut self.answer.additionals,
         };
         for mut record in found {
-            // Others may write the name in another case.
+            // Other servers may return the name in a different case.
             if record.name.eq_ignore_ascii_case(&question.name) {
                 record.name.clone_from(&question.name);
             }
@@ -68,13 +69,13 @@ impl Following {
         }
     }
 
-    /// Returns the answer with all that was found.
+    /// Returns the answer, including all records that were added.
     #[must_use]
     pub fn into_answer(self) -> Answer {
         self.answer
     }
 
-    /// Returns the types of the records that are needed of other names.
+    /// Returns the record types to look up for target names.
     fn kinds(&self) -> &'static [Kind] {
         match self.question.kind {
             Kind::A => &[Kind::A],

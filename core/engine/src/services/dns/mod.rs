@@ -1,14 +1,15 @@
-//! DNS: names below the cluster's domain, answered from the catalog.
+//! The DNS interface, which answers queries for names in the cluster's domain from the catalog.
 //!
-//! Everything here is pure. [`look_up`] says what a question is about. Mostly that is a [`Query`]: its call goes to the agent like
-//! any client's, and [`Query::answer`] makes an answer of the reply. So DNS works alike on servers and client agents, sees what
-//! a token may see, and is simulated. The front end knows sockets and the format of messages.
+//! This module does no I/O. [`look_up`] parses a question and usually returns a [`Query`]. The caller sends the query's
+//! call to the agent like any client call, and [`Query::answer`] converts the reply into a DNS answer. DNS therefore
+//! behaves the same on servers and client agents, respects ACL tokens, and runs in the simulator. The front end handles
+//! the sockets and the wire format.
 //!
 //! | file | subject |
 //! |---|---|
-//! | `following.rs` | other names in answers, and what is behind them |
-//! | `name.rs` | names: what they ask for |
-//! | `records.rs` | records of nodes and services |
+//! | `following.rs` | resolving the targets of CNAME, SRV and NS records |
+//! | `name.rs` | parsing query names |
+//! | `records.rs` | building records for nodes and services |
 
 mod following;
 mod name;
@@ -29,29 +30,31 @@ use name::Subject;
 pub use name::is_valid;
 use records::Records;
 
-/// Number of nodes or instances from which on an answer is large. To go through them takes a tenth of a millisecond.
-const MANY: usize = 256;
+/// The minimum number of nodes or instances in a large reply. Processing a reply of this size takes about a tenth of a
+/// millisecond.
+const LARGE_REPLY_ROWS: usize = 256;
 
-/// Options of the DNS interface (`dns_config` and others).
+/// The options of the DNS interface (`dns_config` and related settings).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// Domain of the cluster (`domain`), in lower case and without a dot at its end.
+    /// The cluster's domain (`domain`), in lowercase and without a trailing dot.
     pub domain: String,
-    /// Another domain with the same names (`alt_domain`).
+    /// An alternative domain that serves the same names (`alt_domain`).
     pub alt_domain: Option<String>,
     /// The agent's own datacenter.
     pub datacenter: String,
-    /// Whether instances with a warning are left out (`only_passing`).
+    /// Whether to exclude instances with a warning (`only_passing`).
     pub only_passing: bool,
     /// Whether any server may answer (`allow_stale`).
     pub allow_stale: bool,
-    /// Greatest age of such an answer (`max_stale`). The leader is asked for a younger one.
+    /// The maximum staleness of an answer from a follower (`max_stale`). If an answer exceeds this limit, the read is
+    /// retried on the leader.
     pub max_stale: Duration,
-    /// TTL of nodes (`node_ttl`).
+    /// The TTL of node records (`node_ttl`).
     pub node_ttl: Duration,
-    /// TTLs of services by name (`service_ttl`). A star at the end stands for anything.
+    /// The TTLs of service records, by service name (`service_ttl`). A trailing `*` is a wildcard.
     pub service_ttl: BTreeMap<String, Duration>,
-    /// Whether nodes of other datacenters have the addresses that are known there (`translate_wan_addrs`).
+    /// Whether answers for remote datacenters use WAN addresses (`translate_wan_addrs`).
     pub translates_addresses: bool,
 }
 
@@ -63,7 +66,7 @@ impl Default for Options {
             datacenter: "dc1".to_owned(),
             only_passing: false,
             allow_stale: true,
-            // Consul's: ten years. So names are answered as long as a cluster is without a leader.
+            // Consul's default of ten years keeps DNS working no matter how long the cluster has no leader.
             max_stale: Duration::from_secs(87_600 * 3_600),
             node_ttl: Duration::ZERO,
             service_ttl: BTreeMap::new(),
@@ -73,7 +76,8 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Returns the TTL of a service: that of its name, or of the longest beginning with a star behind it.
+    /// Returns the TTL for a service. An exact match takes precedence, followed by the longest matching wildcard
+    /// pattern.
     fn ttl_of(&self, service: &str) -> Duration {
         let matches = |pattern: &str| match pattern.strip_suffix('*') {
             Some(beginning) => service.starts_with(beginning),
@@ -86,85 +90,85 @@ impl Options {
     }
 }
 
-/// Type of the records that a question is about.
+/// The record type that a question requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// IPv4 addresses.
     A,
     /// IPv6 addresses.
     Aaaa,
-    /// Other names.
+    /// Aliases.
     Cname,
-    /// Hosts and ports of a service.
+    /// The hosts and ports of a service.
     Srv,
-    /// Texts.
+    /// Text records.
     Txt,
-    /// Names of addresses.
+    /// The names of an address, for reverse lookups.
     Ptr,
-    /// The beginning of a zone.
+    /// The zone's start of authority.
     Soa,
     /// Name servers.
     Ns,
-    /// All of them.
+    /// All record types.
     Any,
-    /// A type of which there are no records.
+    /// Any other type, for which there are no records.
     Other,
 }
 
-/// A question.
+/// A DNS question.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Question {
-    /// Name with dots between its labels, and none at its end.
+    /// The queried name, with dots between its labels and no trailing dot.
     pub name: String,
-    /// Type of the records.
+    /// The requested record type.
     pub kind: Kind,
-    /// Seconds since 1970, the zone's serial number.
+    /// The current time in seconds since 1970, which is used as the zone's serial number.
     pub time: u32,
-    /// Address of the client, or of the one for which a resolver asks.
+    /// The address of the client. If a resolver queries on behalf of a client, this is that client's address.
     pub client: Option<IpAddr>,
 }
 
-/// Data of a record.
+/// The data of a DNS record.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Data {
     /// An IPv4 address.
     A(Ipv4Addr),
     /// An IPv6 address.
     Aaaa(Ipv6Addr),
-    /// Another name.
+    /// The canonical name that an alias points to.
     Cname(String),
-    /// Host and port of a service.
+    /// The host and port of a service instance.
     Srv {
-        /// Weight among the hosts.
+        /// The instance's relative weight.
         weight: u16,
-        /// Port.
+        /// The instance's port.
         port: u16,
-        /// Name of the host.
+        /// The instance's host name.
         target: String,
     },
-    /// A text.
+    /// A text string.
     Txt(String),
-    /// The name of an address.
+    /// The name that an address maps to in a reverse lookup.
     Ptr(String),
-    /// A name server.
+    /// The host name of a name server.
     Ns(String),
-    /// The beginning of the zone, with its serial number.
+    /// The zone's start of authority, with its serial number.
     Soa(u32),
 }
 
-/// A record.
+/// A DNS resource record.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Record {
-    /// Name of the owner, without a dot at its end.
+    /// The record's owner name, without a trailing dot.
     pub name: String,
-    /// Seconds for which others may remember it.
+    /// How long resolvers may cache the record, in seconds.
     pub ttl: u32,
-    /// Data.
+    /// The record's type and data.
     pub data: Data,
 }
 
 impl Record {
-    /// Returns the host that the record leads to, if its data is one.
+    /// Returns the host name that an SRV, NS or CNAME record points to.
     #[must_use]
     pub fn target(&self) -> Option<&str> {
         match &self.data {
@@ -174,45 +178,46 @@ impl Record {
     }
 }
 
-/// Whether a question could be answered.
+/// The response code of an answer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Code {
-    /// The name exists. Without answers it has no record of that type.
+    /// The name exists (`NOERROR`). An empty answer means that the name has no records of the requested type.
     #[default]
     Found,
-    /// There is no such name.
+    /// The name does not exist (`NXDOMAIN`).
     NoSuchName,
-    /// The cluster cannot say.
+    /// The lookup in the cluster failed (`SERVFAIL`).
     Failed,
-    /// The name is not the cluster's.
+    /// The name is outside the cluster's domain (`REFUSED`).
     Refused,
 }
 
-/// An answer.
+/// The answer to a DNS question.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Answer {
-    /// Whether the name exists.
+    /// The response code.
     pub code: Code,
-    /// The records that were asked for.
+    /// The requested records.
     pub answers: Vec<Record>,
-    /// The beginning of the zone, if there are none.
+    /// The authority section, which contains the zone's SOA record if there are no answers.
     pub authority: Vec<Record>,
-    /// Addresses of the names in the answers.
+    /// The additional section, which contains the addresses of the hosts named in the answers.
     pub additionals: Vec<Record>,
 }
 
-/// What becomes of a question.
+/// The next step in answering a question.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Lookup {
-    /// It is answered.
+    /// The answer is complete.
     Answer(Answer),
-    /// The agent has to be asked.
+    /// The caller must send this query to the agent.
     Ask(Box<Query>),
-    /// The name is not the cluster's. This is the answer if no other server can be asked.
+    /// The name is outside the cluster's domain. The caller forwards the question to a recursor, or uses this answer if
+    /// there is no recursor.
     Elsewhere(Answer),
 }
 
-/// What names are about, for those who count questions.
+/// The category of a queried name, for metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
     /// A node.
@@ -221,19 +226,19 @@ pub enum Class {
     Service,
     /// A prepared query.
     Query,
-    /// The names of an address.
+    /// A reverse lookup.
     Reverse,
-    /// The domain itself, or a name that says all by itself.
+    /// The domain itself, or a name that can be answered without the catalog.
     Domain,
-    /// Another domain.
+    /// A name outside the cluster's domain.
     Elsewhere,
 }
 
 impl Class {
-    /// All of them, in their order.
+    /// All classes, in declaration order.
     pub const ALL: [Self; 6] = [Self::Node, Self::Service, Self::Query, Self::Reverse, Self::Domain, Self::Elsewhere];
 
-    /// Returns the name.
+    /// Returns the class's lowercase name.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -248,7 +253,7 @@ impl Class {
 }
 
 impl Lookup {
-    /// Returns what the name is about, if this is what [`look_up`] has returned.
+    /// Returns the class of the queried name. The result is meaningful only if this `Lookup` came from [`look_up`].
     #[must_use]
     pub fn class(&self) -> Class {
         match self {
@@ -265,19 +270,19 @@ impl Lookup {
     }
 }
 
-/// A question that the agent has to be asked.
+/// A question that requires a call to the agent.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Query {
     question: Question,
     subject: Subject,
-    /// Datacenter in the name, if it is another one.
+    /// The datacenter in the queried name, or `None` for the local datacenter.
     datacenter: Option<String>,
     consistency: Consistency,
-    /// Number of records after which the client has no use for more.
+    /// The maximum number of records that the client can use.
     most: usize,
 }
 
-/// Says what a question is about.
+/// Parses a question, and either answers it directly or returns the query to send to the agent.
 #[must_use]
 pub fn look_up(options: &Options, question: Question) -> Lookup {
     let Some((subject, datacenter)) = name::parse(options, &question) else {
@@ -299,19 +304,20 @@ pub fn look_up(options: &Options, question: Question) -> Lookup {
 }
 
 impl Query {
-    /// Returns the question for a client that has no use for more than so many records. Of a large service, no others are made then.
+    /// Limits the answer to `most` records. For a large service, this avoids building records that would not be sent.
     #[must_use]
     pub fn up_to(self, most: usize) -> Self {
         Self { most, ..self }
     }
 
-    /// Returns the call that answers the question with the agent's default token.
+    /// Returns the call to send to the agent for this question. The call uses the agent's default token.
     #[must_use]
     pub fn call(&self, options: &Options) -> Call {
         self.call_with_token(options, None)
     }
 
-    /// Returns the call that answers the question with `token` (`acl.tokens.dns`), or with the agent's default token if there is none.
+    /// Returns the call to send to the agent for this question. The call uses `token` (`acl.tokens.dns`) if given, and
+    /// the agent's default token otherwise.
     #[must_use]
     pub fn call_with_token(&self, options: &Options, token: Option<&str>) -> Call {
         let read = ReadOptions { consistency: self.consistency, ..ReadOptions::default() };
@@ -342,13 +348,14 @@ impl Query {
                 catalog::Request::Service { name: SERVER_SERVICE.to_owned(), tag: None, filter, read }.into()
             }
         };
-        // Each agent knows the datacenters, so none of them is asked whether it is there.
+        // Every agent knows the list of datacenters, so this call is not forwarded.
         let datacenter = self.datacenter.clone().filter(|_| self.subject != Subject::Between);
-        // An empty token stands for the agent's default one.
+        // An empty token selects the agent's default token.
         Call { datacenter, token: Some(token.unwrap_or_default().to_owned()), request }
     }
 
-    /// Makes an answer of the agent's reply. If that is too old, the leader has to be asked.
+    /// Converts the agent's reply into an answer. Returns another query if the reply is too stale or a further lookup
+    /// is needed.
     #[must_use]
     pub fn answer(self, options: &Options, mut reply: Reply, rng: &mut Rng) -> Lookup {
         let mut records = Records::new(options, &self.question).of(self.datacenter.as_deref());
@@ -368,7 +375,7 @@ impl Query {
                 Some(found) => records.node(&found.node),
                 None => {
                     let answer = records.no_such_name();
-                    return self.or_above(answer);
+                    return self.or_check_descendants(answer);
                 }
             },
             (Subject::Udp(name), Ok(Response::HealthOf(read))) if read.value.is_empty() => {
@@ -377,21 +384,21 @@ impl Query {
             }
             (_, Ok(Response::HealthOf(read))) => {
                 let answer = records.service(read.value, options.ttl_of(self.service()), rng, self.most);
-                return self.or_above(answer);
+                return self.or_check_descendants(answer);
             }
             (_, Ok(Response::Executed(read))) => {
                 let found = read.value;
-                // A TTL of zero is a setting, too. Only an empty one leaves the choice to the agent.
+                // A TTL of zero is a valid setting. Only an empty TTL falls back to the agent's setting.
                 let own = crate::duration::parse_positive(&found.dns_ttl).map(Option::unwrap_or_default);
                 let ttl = own.unwrap_or_else(|| options.ttl_of(&found.service));
-                // A query of another datacenter may have failed over to this one.
+                // Use the datacenter from the result, because the query may have failed over.
                 records.of(Some(found.datacenter.as_str())).executed(found.instances, ttl, self.most)
             }
             (Subject::AboveNodes(name), Ok(Response::Nodes(read))) => {
                 records.between(read.value.iter().any(|node| name::is_below(&node.name, name)))
             }
             (Subject::AboveQueries(name), Ok(Response::Queries(read))) => {
-                // A template is for names that begin as it does, however they end.
+                // A template matches names by prefix, so it can match a name with any suffix.
                 let is_below =
                     |query: &prepared::Query| !query.template.kind.is_empty() || name::is_below(&query.name, name);
                 records.between(read.value.iter().any(|query| is_below(query)))
@@ -416,7 +423,7 @@ impl Query {
                 let subject = Subject::AboveQueries(name.clone());
                 return Lookup::Ask(Box::new(Self { subject, ..self }));
             }
-            // What may not be seen is not there.
+            // If the token may not see a name, treat the name as nonexistent.
             (
                 _,
                 Err(
@@ -432,8 +439,9 @@ impl Query {
         Lookup::Answer(answer)
     }
 
-    /// Returns an answer, unless there is no such name and others may be below it: then the agent has to be asked for these.
-    fn or_above(self, mut answer: Answer) -> Lookup {
+    /// Returns a query that searches for subdomains if the queried name was not found but may have subdomains.
+    /// Otherwise returns `answer`.
+    fn or_check_descendants(self, mut answer: Answer) -> Lookup {
         let subject = match &self.subject {
             _ if answer.code != Code::NoSuchName => return Lookup::Answer(answer),
             Subject::Node(name) => Subject::AboveNodes(name.clone()),
@@ -454,7 +462,7 @@ impl Query {
     }
 }
 
-/// Returns whether an answer is made of so much that others should not wait for it.
+/// Returns whether a reply is so large that converting it would delay other queries.
 #[must_use]
 pub fn is_large(reply: &Reply) -> bool {
     let rows = match reply {
@@ -464,7 +472,7 @@ pub fn is_large(reply: &Reply) -> bool {
         Ok(Response::Instances(read)) => read.value.len(),
         _ => 0,
     };
-    rows >= MANY
+    rows >= LARGE_REPLY_ROWS
 }
 
 fn meta_of(response: &Response) -> Option<&ReadMeta> {

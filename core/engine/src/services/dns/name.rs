@@ -1,62 +1,66 @@
-//! Names, and what they ask for (`<name>.<kind>[.<datacenter>].<domain>`).
+//! Parses query names of the form `<name>.<kind>[.<datacenter>].<domain>`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::{Code, Options, Question};
 
-/// Most bytes between two dots.
+/// The maximum length of a label, in bytes.
 const MAX_LABEL_BYTES: usize = 63;
 
-/// Most bytes of a name without a dot at its end.
+/// The maximum length of a name in bytes, excluding the trailing dot.
 const MAX_NAME_BYTES: usize = 253;
 
-/// Last labels of names that have a kind.
+/// The labels that select the kind of lookup.
 const KINDS: [&str; 4] = ["service", "node", "query", "addr"];
 
-/// Label behind a datacenter in the longer form of names: `web.service.dc1.dc.consul`.
+/// The label that follows the datacenter in the long form of a name, as in `web.service.dc1.dc.consul`.
 const DATACENTER: &str = "dc";
 
-/// Protocol that is a tag, too.
+/// The protocol label for UDP in SRV queries. This label is also treated as a service tag.
 pub(super) const UDP: &str = "udp";
 
-/// Domains of the names of addresses.
+/// The domain for reverse lookups of IPv4 addresses.
 const REVERSE_V4: &str = "in-addr.arpa";
 const REVERSE_V6: &str = "ip6.arpa";
 
-/// What a name asks for.
+/// The object that a query name refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Subject {
     /// The domain itself.
     Zone,
-    /// Nothing, but there are names below it (RFC 8020): `service.consul`, or a datacenter.
+    /// An empty non-terminal (RFC 8020): a name that has subdomains but no records. Examples are `service.consul` and
+    /// the name of a datacenter.
     Between,
     /// A node.
     Node(String),
     /// The healthy instances of a service.
     Service { name: String, tag: Option<String> },
-    /// The healthy instances of a service that have the tag `udp`, or all of them if none has it.
+    /// The healthy instances of a service that are tagged `udp`. If no instance has that tag, all healthy instances are
+    /// used.
     Udp(String),
     /// The result of a prepared query.
     Query(String),
-    /// An address that is written in the name: that of a service in an SRV record.
+    /// An IP address that is encoded in the name itself. The targets of SRV records can have such names.
     Address(IpAddr),
-    /// The names of an address.
+    /// A reverse lookup that finds the nodes with this address.
     Reverse(IpAddr),
-    /// The services with an address that no node has.
+    /// A reverse lookup that finds the services with this address. It is used if no node has the address.
     ServicesAt(IpAddr),
-    /// A name that no node has. That of another one may end with it: `example.com` with `n1.example.com`.
+    /// A name that matches no node but may be a suffix of a node's name. For example, `example.com` is a suffix of
+    /// `n1.example.com`.
     AboveNodes(String),
-    /// A name that no prepared query has. That of another one may end with it.
+    /// A name that matches no prepared query but may be a suffix of a query's name.
     AboveQueries(String),
-    /// A tag that no instance of the service has. Another one may end with it: `2` with `v1.2`.
+    /// A tag that matches no instance of the service but may be a suffix of another tag. For example, `2` is a suffix
+    /// of `v1.2`.
     AboveTags { service: String, tag: String },
-    /// Nothing that there could be.
+    /// A name that cannot refer to anything.
     Nothing,
 }
 
 impl Subject {
-    /// Returns whether there are names below this one, even if it asks for nothing that there is: `_tcp.service.consul` stands above
-    /// `_web._tcp.service.consul`.
+    /// Returns whether this name has subdomains even if the name itself matches nothing. For example,
+    /// `_tcp.service.consul` has the subdomain `_web._tcp.service.consul`.
     pub(super) fn is_above_others(&self) -> bool {
         match self {
             Self::Service { name, tag: None } | Self::Query(name) => name.starts_with('_') && !name.contains('.'),
@@ -65,19 +69,20 @@ impl Subject {
     }
 }
 
-/// Returns the domain of the cluster that a name is in. If one of the two is below the other, that is the lower one.
+/// Returns the cluster domain that contains `name`. If both the domain and the alternative domain match, returns the
+/// longer one.
 pub(super) fn domain_of<'a>(options: &'a Options, name: &str) -> Option<&'a str> {
     let domains = std::iter::once(&options.domain).chain(&options.alt_domain);
-    domains.filter(|domain| before(name, domain).is_some()).max_by_key(|domain| domain.len()).map(String::as_str)
+    domains.filter(|domain| strip_domain(name, domain).is_some()).max_by_key(|domain| domain.len()).map(String::as_str)
 }
 
-/// Returns whether a name is further down than another one.
+/// Returns whether `name` is a strict subdomain of `other`.
 pub(super) fn is_below(name: &str, other: &str) -> bool {
-    before(name, other).is_some_and(|rest| !rest.is_empty())
+    strip_domain(name, other).is_some_and(|rest| !rest.is_empty())
 }
 
-/// Returns what a name has before a domain; `None` if it is not in there.
-fn before<'a>(name: &'a str, domain: &str) -> Option<&'a str> {
+/// Returns the labels of `name` that precede `domain`, or `None` if `name` is not in that domain.
+fn strip_domain<'a>(name: &'a str, domain: &str) -> Option<&'a str> {
     let (rest, end) = name.split_at_checked(name.len().checked_sub(domain.len())?)?;
     match rest {
         _ if !end.eq_ignore_ascii_case(domain) => None,
@@ -86,19 +91,19 @@ fn before<'a>(name: &'a str, domain: &str) -> Option<&'a str> {
     }
 }
 
-/// Parses a name. Returns what it asks for, and the datacenter in it; `None` if it is neither in a domain of the cluster nor the name of a
-/// whole address.
+/// Parses a query name into its subject and its optional datacenter. The name must be in a cluster domain, or be the
+/// reverse name of a complete address. Returns `None` for any other name.
 pub(super) fn parse(options: &Options, question: &Question) -> Option<(Subject, Option<String>)> {
     let name = question.name.to_ascii_lowercase();
     if let Some(address) = reverse(&name) {
         return Some((Subject::Reverse(address), None));
     }
-    let rest = before(&name, domain_of(options, &name)?)?;
+    let rest = strip_domain(&name, domain_of(options, &name)?)?;
     if rest.is_empty() {
         return Some((Subject::Zone, None));
     }
     let labels: Vec<&str> = rest.split('.').collect();
-    // What is no kind is a datacenter.
+    // If the last label does not select a kind of lookup, it names a datacenter.
     let short = labels.split_last().map(|(datacenter, labels)| (labels, Some(*datacenter)));
     let long = match &labels[..] {
         [labels @ .., datacenter, DATACENTER] => Some((labels, Some(*datacenter))),
@@ -109,10 +114,10 @@ pub(super) fn parse(options: &Options, question: &Question) -> Option<(Subject, 
     Some(found.unwrap_or((Subject::Nothing, None)))
 }
 
-/// Returns what labels ask for; `None` if the last one is no kind.
+/// Returns the subject that `labels` refers to, or `None` if the last label does not select a kind of lookup.
 fn subject(labels: &[&str]) -> Option<Subject> {
     let Some((last, labels)) = labels.split_last() else { return Some(Subject::Between) };
-    // Names may have dots, tags too.
+    // Names and tags may contain dots.
     let joined = || labels.join(".");
     Some(match (*last, labels) {
         (last, []) if KINDS.contains(&last) || last == DATACENTER || last.starts_with('_') => Subject::Between,
@@ -124,14 +129,14 @@ fn subject(labels: &[&str]) -> Option<Subject> {
         ("query", _) => Subject::Query(joined()),
         ("addr", [digits]) => address(digits).map_or(Subject::Nothing, Subject::Address),
         ("addr", _) => Subject::Nothing,
-        // RFC 2782 needs no kind: `_web._tcp.consul`.
+        // The RFC 2782 form needs no `service` label, as in `_web._tcp.consul`.
         (protocol, [name]) if name.starts_with('_') && protocol.starts_with('_') => service(&[*name, protocol])?,
         _ => return None,
     })
 }
 
 fn service(labels: &[&str]) -> Option<Subject> {
-    // RFC 2782: `_web._tcp`, or a tag in place of the protocol.
+    // The RFC 2782 form is `_web._tcp`. A tag may replace the protocol.
     if let [name, tag] = labels
         && let (Some(name), Some(tag)) = (name.strip_prefix('_'), tag.strip_prefix('_'))
     {
@@ -147,7 +152,8 @@ fn service(labels: &[&str]) -> Option<Subject> {
     (!name.is_empty()).then(|| Subject::Service { name: (*name).to_owned(), tag })
 }
 
-/// Reads an address in a label: all its digits in hexadecimal, or as usual with dashes in place of dots and colons.
+/// Parses an address from a label. The address is either in hexadecimal, or in its usual notation with dashes instead
+/// of dots and colons.
 fn address(text: &str) -> Option<IpAddr> {
     let is_hex = text.bytes().all(|byte| byte.is_ascii_hexdigit());
     match text.len() {
@@ -157,7 +163,7 @@ fn address(text: &str) -> Option<IpAddr> {
     }
 }
 
-/// Writes an address as a label.
+/// Formats an address as a hexadecimal label.
 pub(super) fn label_of(address: IpAddr) -> String {
     match address {
         IpAddr::V4(address) => format!("{:08x}", address.to_bits()),
@@ -165,7 +171,7 @@ pub(super) fn label_of(address: IpAddr) -> String {
     }
 }
 
-/// Returns whether DNS can have a name. That of a node may have blanks.
+/// Returns whether `name` is a valid DNS name. Node names are not always valid, because they may contain spaces.
 #[must_use]
 pub fn is_valid(name: &str) -> bool {
     let is_inner = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
@@ -180,25 +186,27 @@ pub fn is_valid(name: &str) -> bool {
     name.len() <= MAX_NAME_BYTES && name.split('.').all(is_label)
 }
 
-/// Reads the address in a reverse name; `None` if the name is none, or that of no whole address.
+/// Parses the address from a reverse lookup name. Returns `None` if `name` is not the reverse name of a complete
+/// address.
 fn reverse(name: &str) -> Option<IpAddr> {
-    if let Some(labels) = before(name, REVERSE_V4) {
+    if let Some(labels) = strip_domain(name, REVERSE_V4) {
         let bytes: Vec<&str> = labels.rsplit('.').collect();
         return bytes.join(".").parse::<Ipv4Addr>().ok().map(IpAddr::V4);
     }
-    let labels = before(name, REVERSE_V6)?;
+    let labels = strip_domain(name, REVERSE_V6)?;
     let digits: String = labels.rsplit('.').filter(|digit| digit.len() == 1).collect();
     let is_whole = digits.len() == 32 && labels.len() == 63;
     u128::from_str_radix(&digits, 16).ok().filter(|_| is_whole).map(|bits| Ipv6Addr::from_bits(bits).into())
 }
 
-/// Says what becomes of a name that is not the cluster's if no other server can be asked. Those above the names of addresses exist, so that
-/// resolvers which go from label to label arrive there (RFC 9156).
+/// Returns the response code for a name outside the cluster's domain. The code is used if there is no recursor. Parent
+/// domains of reverse lookup names are reported as existing. Some resolvers query one label at a time (RFC 9156), and
+/// would otherwise never reach the full name.
 pub(super) fn code_outside(name: &str) -> Code {
     let is_part = |labels: &str, is_label: fn(&str) -> bool| labels.is_empty() || labels.split('.').all(is_label);
-    let is_above = if let Some(labels) = before(name, REVERSE_V4) {
+    let is_above = if let Some(labels) = strip_domain(name, REVERSE_V4) {
         is_part(labels, |label| label.parse::<u8>().is_ok())
-    } else if let Some(labels) = before(name, REVERSE_V6) {
+    } else if let Some(labels) = strip_domain(name, REVERSE_V6) {
         is_part(labels, |label| label.len() == 1 && label.as_bytes()[0].is_ascii_hexdigit())
     } else {
         return Code::Refused;

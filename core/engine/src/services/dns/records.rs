@@ -1,4 +1,4 @@
-//! Records of nodes and services.
+//! Builds the DNS records for nodes and services.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -11,41 +11,42 @@ use crate::api::health::{CRITICAL, Instance, WARNING};
 use crate::rng::Rng;
 use crate::time::Duration;
 
-/// Most name servers in an answer.
-const SERVERS: usize = 3;
+/// The maximum number of name servers in an answer.
+const MAX_NAME_SERVERS: usize = 3;
 
-/// Beginning of the keys of a node's metadata whose values are complete texts.
+/// A prefix for node metadata keys. The TXT record for such a key contains only the value, instead of `key=value`.
 const PLAIN_TEXT: &str = "rfc1035-";
 
-/// Further addresses of nodes and services, one of each family: those for this datacenter, and those for others.
-const INNER_ADDRESSES: [&str; 2] = ["lan_ipv4", "lan_ipv6"];
-const OUTER_ADDRESSES: [&str; 2] = ["wan_ipv4", "wan_ipv6"];
+/// The keys of the tagged addresses for use within the local datacenter. There is one key per address family.
+/// `WAN_ADDRESSES` lists the keys for remote datacenters.
+const LAN_ADDRESSES: [&str; 2] = ["lan_ipv4", "lan_ipv6"];
+const WAN_ADDRESSES: [&str; 2] = ["wan_ipv4", "wan_ipv6"];
 
-/// Makes the answers to one question.
+/// Builds the answers to one question.
 pub(super) struct Records<'a> {
     options: &'a Options,
     question: &'a Question,
-    /// The domain that was asked, which all names in the answer have; `None` if the question is about an address.
+    /// The queried domain, which is used for all names in the answer. It is `None` for a reverse lookup.
     domain: Option<&'a str>,
     datacenter: &'a str,
-    /// Further addresses that may be in the answer.
-    further: [&'static str; 2],
+    /// The keys of the tagged addresses that the answer may include.
+    tagged: [&'static str; 2],
 }
 
 impl<'a> Records<'a> {
     pub(super) fn new(options: &'a Options, question: &'a Question) -> Self {
         let domain = domain_of(options, &question.name);
-        Self { options, question, domain, datacenter: &options.datacenter, further: INNER_ADDRESSES }
+        Self { options, question, domain, datacenter: &options.datacenter, tagged: LAN_ADDRESSES }
     }
 
-    /// Returns the same for nodes of another datacenter, if it is named.
+    /// Returns a copy that builds names in `datacenter`, if one is given.
     pub(super) fn of(&self, datacenter: Option<&'a str>) -> Self {
         Self { datacenter: datacenter.unwrap_or(self.datacenter), ..*self }
     }
 
-    /// Returns the same for nodes with the addresses that other datacenters reach.
+    /// Returns a copy that uses the WAN tagged addresses.
     pub(super) fn outer(self) -> Self {
-        Self { further: OUTER_ADDRESSES, ..self }
+        Self { tagged: WAN_ADDRESSES, ..self }
     }
 
     fn domain(&self) -> &'a str {
@@ -56,15 +57,15 @@ impl<'a> Records<'a> {
         Record { name: name.to_owned(), ttl: u32::try_from(ttl.as_secs()).unwrap_or(u32::MAX), data }
     }
 
-    fn beginning(&self) -> Record {
+    fn soa_record(&self) -> Record {
         self.record(self.domain(), Duration::ZERO, Data::Soa(self.question.time))
     }
 
-    /// Returns an answer with these records. If there are none, it says where the zone begins.
+    /// Returns an answer with the given records. An empty answer includes the zone's SOA record.
     pub(super) fn found(&self, answers: Vec<Record>) -> Answer {
-        // The names of addresses are in a zone of others.
+        // Reverse names belong to a zone for which the cluster has no authority.
         let is_ours = answers.is_empty() && self.domain.is_some();
-        let authority = if is_ours { vec![self.beginning()] } else { Vec::new() };
+        let authority = if is_ours { vec![self.soa_record()] } else { Vec::new() };
         Answer { answers, authority, ..Answer::default() }
     }
 
@@ -72,21 +73,21 @@ impl<'a> Records<'a> {
         Answer { code: Code::NoSuchName, ..self.found(Vec::new()) }
     }
 
-    /// Answers for a name without records of its own, which exists if there are names below it (RFC 8020).
+    /// Returns the answer for a name that has no records. Such a name exists if it has subdomains (RFC 8020).
     pub(super) fn between(&self, exists: bool) -> Answer {
         if exists { self.found(Vec::new()) } else { self.no_such_name() }
     }
 
     pub(super) fn zone(&self) -> Answer {
-        self.found(vec![self.beginning()])
+        self.found(vec![self.soa_record()])
     }
 
-    /// Returns the records of a host that are of this kind.
+    /// Returns a host's records of the given type.
     fn of_host(&self, name: &str, host: &Host<'_>, ttl: Duration, kind: Kind) -> Vec<Record> {
         host.data(kind).map(|data| self.record(name, ttl, data)).collect()
     }
 
-    /// Answers for an address that is written in the name.
+    /// Returns the answer for an address that is encoded in the name.
     pub(super) fn address(&self, address: IpAddr) -> Answer {
         let Question { name, kind, .. } = self.question;
         self.found(self.of_host(name, &Host::from(address), self.options.node_ttl, *kind))
@@ -106,21 +107,25 @@ impl<'a> Records<'a> {
         self.found(answers)
     }
 
-    /// Answers for a service with its healthy instances, in random order, and with so many records at most.
+    /// Returns the answer for a service. It lists the healthy instances in random order, and has at most `most`
+    /// records.
     pub(super) fn service(&self, mut instances: Vec<Instance>, ttl: Duration, rng: &mut Rng, most: usize) -> Answer {
         instances.retain(|instance| is_healthy(&instance.checks));
         let has_addresses = self.have_addresses(&instances);
-        self.instances(drawn(instances, rng), has_addresses, ttl, most)
+        self.instances(shuffled(instances, rng), has_addresses, ttl, most)
     }
 
-    /// Answers with what a prepared query has found, which has its order and its own idea of health, and with so many records at most.
+    /// Returns the answer for a prepared query's result, with at most `most` records. The query has already filtered
+    /// and ordered the instances.
     pub(super) fn executed(&self, instances: Vec<Instance>, ttl: Duration, most: usize) -> Answer {
         let has_addresses = self.have_addresses(&instances);
         self.instances(instances.into_iter(), has_addresses, ttl, most)
     }
 
-    /// Answers with instances in their order. A name has either addresses or one other name (RFC 1034 section 3.6.2): as long as there is
-    /// an instance with an address, those that have only a name are left out, whatever the family that is asked for.
+    /// Returns the answer for `instances`, preserving their order.
+    ///
+    /// A name has either addresses or a single CNAME (RFC 1034 section 3.6.2). Instances with only a host name are
+    /// therefore omitted if any other instance has an IPv4 or IPv6 address.
     fn instances(
         &self,
         instances: impl Iterator<Item = Instance>,
@@ -144,18 +149,18 @@ impl<'a> Records<'a> {
         self.found(records.take(if has_addresses { most } else { 1 }).collect())
     }
 
-    /// Returns whether one of these instances has more than another name.
+    /// Returns whether any of the instances has an IP address rather than only a host name.
     fn have_addresses(&self, instances: &[Instance]) -> bool {
         instances.iter().any(|instance| self.host_of(instance).has_address())
     }
 
-    /// Returns where an instance is: at its own address, or else at that of its node.
+    /// Returns an instance's addresses. An instance without a service address uses its node's addresses.
     fn host_of<'b>(&self, Instance { node, service, .. }: &'b Instance) -> Host<'b> {
         let mut host = Host::default();
         host.add(&service.address);
         if let Some(details) = &service.details {
-            let further = self.further.iter().filter_map(|kind| details.tagged_addresses.get(*kind));
-            further.for_each(|further| host.add(&further.address));
+            let tagged = self.tagged.iter().filter_map(|kind| details.tagged_addresses.get(*kind));
+            tagged.for_each(|tagged| host.add(&tagged.address));
         }
         if service.address.is_empty() { host.or(self.host_of_node(node)) } else { host }
     }
@@ -164,12 +169,12 @@ impl<'a> Records<'a> {
         let mut host = Host::default();
         host.add(&node.address);
         if let Some(addresses) = &node.tagged_addresses {
-            self.further.iter().filter_map(|kind| addresses.get(*kind)).for_each(|further| host.add(further));
+            self.tagged.iter().filter_map(|kind| addresses.get(*kind)).for_each(|tagged| host.add(tagged));
         }
         host
     }
 
-    /// Answers with hosts and ports, and the addresses of the hosts.
+    /// Returns an answer with SRV records, and the hosts' addresses as additional records.
     fn hosts(&self, instances: impl Iterator<Item = Instance>, ttl: Duration, most: usize) -> Answer {
         let (mut answers, mut additionals) = (Vec::new(), Vec::new());
         let (mut seen, mut with_address) = (BTreeSet::new(), BTreeSet::new());
@@ -189,7 +194,7 @@ impl<'a> Records<'a> {
             if !is_valid(&target) || !seen.insert((target.clone(), port)) {
                 continue;
             }
-            // A host with several ports has its address once.
+            // Include a host's address only once, even if it has several ports.
             if with_address.insert(target.clone()) {
                 additionals.extend(self.of_host(&target, &host, ttl, Kind::Any));
             }
@@ -199,14 +204,15 @@ impl<'a> Records<'a> {
         Answer { additionals, ..self.found(answers) }
     }
 
-    /// Answers with the servers, as name servers of the zone.
+    /// Returns an answer that lists the servers as the zone's name servers.
     pub(super) fn servers(&self, servers: &[catalog::Instance]) -> Answer {
         let ttl = self.options.node_ttl;
-        let servers = || servers.iter().take(SERVERS).map(|server| (self.name_of(&server.node.name), &server.node));
+        let servers =
+            || servers.iter().take(MAX_NAME_SERVERS).map(|server| (self.name_of(&server.node.name), &server.node));
         let mut answers: Vec<Record> =
             servers().map(|(name, _)| self.record(&self.question.name, ttl, Data::Ns(name))).collect();
         if self.question.kind == Kind::Any {
-            answers.push(self.beginning());
+            answers.push(self.soa_record());
         }
         let addresses =
             |(name, node): (String, &Arc<Node>)| self.of_host(&name, &self.host_of_node(node), ttl, Kind::Any);
@@ -214,20 +220,20 @@ impl<'a> Records<'a> {
         Answer { additionals, ..self.found(answers) }
     }
 
-    /// Answers with the nodes that have an address; `None` if there is none.
+    /// Returns the answer to a reverse lookup, listing the nodes that have `address`. Returns `None` if there are none.
     pub(super) fn nodes_at(&self, address: IpAddr, nodes: &[Arc<Node>]) -> Option<Answer> {
         let nodes = nodes.iter().filter(|node| node.address.parse() == Ok(address));
         self.names(nodes.map(|node| self.name_of(&node.name)))
     }
 
-    /// Answers with the services of instances that have an address; `None` if there is none.
+    /// Returns the answer to a reverse lookup, listing the services of `instances`. Returns `None` if there are none.
     pub(super) fn services_at(&self, instances: &[catalog::Instance]) -> Option<Answer> {
         let services: BTreeSet<&str> = instances.iter().map(|instance| &*instance.service.name).collect();
         let domain = self.domain();
         self.names(services.into_iter().map(|name| format!("{name}.service.{}.{domain}", self.datacenter)))
     }
 
-    /// Answers with the names of an address.
+    /// Returns an answer with a PTR record for each name, or `None` if there are no names.
     fn names(&self, names: impl Iterator<Item = String>) -> Option<Answer> {
         let record = |name| self.record(&self.question.name, self.options.node_ttl, Data::Ptr(name));
         let names: Vec<Record> = names.map(record).collect();
@@ -243,7 +249,7 @@ impl<'a> Records<'a> {
     }
 }
 
-/// Where a host is: at an address of each family, or behind another name.
+/// The location of a host: up to one IP address per family, or a host name.
 #[derive(Clone, Copy, Debug, Default)]
 struct Host<'a> {
     v4: Option<Ipv4Addr>,
@@ -261,13 +267,13 @@ impl From<IpAddr> for Host<'_> {
 }
 
 impl<'a> Host<'a> {
-    /// Adds an address as somebody has registered it, unless there is one of its family.
+    /// Adds a registered address or host name, unless the host already has a value of the same kind.
     fn add(&mut self, address: &'a str) {
         let name = Some(address.trim_end_matches('.')).filter(|name| !name.is_empty());
         *self = self.or(address.parse::<IpAddr>().map_or(Self { name, ..Self::default() }, Self::from));
     }
 
-    /// Returns this host with the addresses of another one in place of those that it lacks.
+    /// Returns this host, with any missing addresses taken from `other`.
     fn or(self, other: Self) -> Self {
         Self { v4: self.v4.or(other.v4), v6: self.v6.or(other.v6), name: self.name.or(other.name) }
     }
@@ -276,7 +282,7 @@ impl<'a> Host<'a> {
         self.v4.is_some() || self.v6.is_some()
     }
 
-    /// Returns the data of its records of a kind.
+    /// Returns the data of the host's records of the given type.
     fn data(&self, kind: Kind) -> impl Iterator<Item = Data> + use<> {
         let is_asked = |own| kind == own || kind == Kind::Any;
         let v4 = self.v4.filter(|_| is_asked(Kind::A)).map(Data::A);
@@ -287,15 +293,16 @@ impl<'a> Host<'a> {
     }
 }
 
-/// Returns instances in random order, all orders being equally likely (Durstenfeld 1964). Each is drawn when it is asked for.
-fn drawn(mut instances: Vec<Instance>, rng: &mut Rng) -> impl Iterator<Item = Instance> {
+/// Returns the instances in uniformly random order (Durstenfeld, 1964). The shuffle is lazy, so unused instances cost
+/// nothing.
+fn shuffled(mut instances: Vec<Instance>, rng: &mut Rng) -> impl Iterator<Item = Instance> {
     std::iter::from_fn(move || {
         let left = instances.len() as u64;
         (left > 0).then(|| instances.swap_remove(rng.below(left) as usize))
     })
 }
 
-/// Returns an instance's weight, by its health.
+/// Returns an instance's SRV weight, which depends on its health.
 fn weight_of(Instance { service, checks, .. }: &Instance) -> u16 {
     let weights = service.weights();
     let weight = if checks.iter().any(|check| check.status == WARNING) { weights.warning } else { weights.passing };

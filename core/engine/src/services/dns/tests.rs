@@ -1,4 +1,4 @@
-//! Questions and answers, without a cluster.
+//! Tests of DNS questions and answers, with canned replies instead of a cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ fn read<T>(value: T) -> Read<T> {
     Read { meta: ReadMeta::default(), value }
 }
 
-/// Returns the answer to a question whose call gets this reply.
+/// Returns the answer to a question, given the reply to its call.
 fn answer(name: &str, kind: Kind, reply: Reply) -> Answer {
     let options = Options::default();
     let Lookup::Ask(query) = look_up(&options, question(name, kind)) else { panic!("{name} needs no call") };
@@ -52,7 +52,7 @@ fn data(answer: &Answer) -> Vec<Data> {
 }
 
 #[test]
-fn names_ask_for_nodes_services_and_queries() {
+fn names_are_parsed_into_subjects() {
     let options = Options { alt_domain: Some("alt.example".into()), ..Options::default() };
     let service = |name: &str, tag: Option<&str>| Subject::Service { name: name.into(), tag: tag.map(str::to_owned) };
     let parse = |name: &str, kind| name::parse(&options, &question(name, kind));
@@ -71,11 +71,11 @@ fn names_ask_for_nodes_services_and_queries() {
         ("1.0.0.10.in-addr.arpa", Kind::Ptr, Subject::Reverse([10, 0, 0, 1].into()), None),
         ("consul", Kind::Soa, Subject::Zone, None),
         ("a.b.c.consul", Kind::A, Subject::Nothing, None),
-        // The longer form of datacenters, one of which may have its word as its name.
+        // The long form of datacenter names. A datacenter may itself be named `dc`.
         ("web.service.dc2.dc.consul", Kind::A, service("web", None), Some("dc2")),
         ("n1.node.dc2.dc.alt.example", Kind::A, Subject::Node("n1".into()), Some("dc2")),
         ("web.service.dc.consul", Kind::A, service("web", None), Some("dc")),
-        // Names between names.
+        // Empty non-terminals.
         ("service.consul", Kind::A, Subject::Between, None),
         ("node.dc2.consul", Kind::A, Subject::Between, Some("dc2")),
         ("addr.dc2.dc.consul", Kind::A, Subject::Between, Some("dc2")),
@@ -96,7 +96,7 @@ fn names_ask_for_nodes_services_and_queries() {
 }
 
 #[test]
-fn of_two_domains_the_one_that_was_asked_is_in_the_answer() {
+fn answer_uses_the_queried_domain() {
     for (domain, alt_domain) in [("consul", "svc.example"), ("consul", "test.consul"), ("test.consul", "consul")] {
         let options = Options { domain: domain.into(), alt_domain: Some(alt_domain.into()), ..Options::default() };
         for domain in [domain, alt_domain] {
@@ -132,7 +132,7 @@ fn of_two_domains_the_one_that_was_asked_is_in_the_answer() {
 }
 
 #[test]
-fn names_above_others_exist() {
+fn empty_non_terminals_exist() {
     let known = || Ok(Response::Datacenters(vec!["dc1".into(), "dc2".into()]));
     for name in ["service.consul", "node.dc1.consul", "dc1.consul", "dc.consul", "_tcp.consul", "addr.dc1.dc.consul"] {
         let Lookup::Answer(answer) = look_up(&Options::default(), question(name, Kind::A)) else { panic!("{name}") };
@@ -153,7 +153,7 @@ fn names_above_others_exist() {
     assert_eq!(answer("_tcp.service.consul", Kind::A, none()).code, Code::Found);
     assert_eq!(answer("_web._tcp.service.consul", Kind::A, none()).code, Code::NoSuchName);
     assert_eq!(answer("_tcp.query.consul", Kind::A, Err(Error::NoSuchQuery)).code, Code::Found);
-    // Names of nodes and tags may have dots.
+    // Node names and tags may contain dots.
     let Instance { mut node, mut service, .. } = instance(1, "", PASSING);
     Arc::make_mut(&mut node).name = "N1.Example.com".into();
     Arc::make_mut(&mut service).tags = Some(vec!["v1.2".into()]);
@@ -198,7 +198,7 @@ fn udp_is_a_tag_if_an_instance_has_it() {
 }
 
 #[test]
-fn reverse_names_of_no_address_are_those_of_others() {
+fn incomplete_reverse_names_are_outside_the_cluster() {
     for (name, code) in [
         ("113.0.203.in-addr.arpa", Code::Found),
         ("In-Addr.Arpa", Code::Found),
@@ -216,7 +216,7 @@ fn reverse_names_of_no_address_are_those_of_others() {
 }
 
 #[test]
-fn one_other_name_among_addresses_hides_nobody() {
+fn cname_instance_does_not_hide_address_instances() {
     let mixed = || vec![instance(1, "", PASSING), instance(2, "db.example.com", PASSING), instance(3, "", PASSING)];
     let found = || Ok(Response::HealthOf(read(mixed())));
     let both = [Data::A([10, 0, 0, 1].into()), Data::A([10, 0, 0, 3].into())];
@@ -232,7 +232,7 @@ fn one_other_name_among_addresses_hides_nobody() {
 }
 
 #[test]
-fn results_of_prepared_queries_keep_their_order_and_their_health() {
+fn prepared_query_results_are_not_reordered_or_filtered() {
     let instances: Vec<Instance> =
         (1..=40).map(|number| instance(number, "", [PASSING, CRITICAL][usize::from(number == 7)])).collect();
     let executed = || ExecutedQuery {
@@ -286,7 +286,7 @@ fn hosts_have_an_address_of_each_family() {
 }
 
 #[test]
-fn answers_are_followed_until_they_are_whole() {
+fn targets_are_resolved_until_the_answer_is_complete() {
     let record = |name: &str, data| Record { name: name.into(), ttl: 0, data };
     let alias = |name: &str, other: &str| record(name, Data::Cname(other.into()));
     let names = |questions: &[Question]| -> Vec<(String, Kind)> {
@@ -334,7 +334,7 @@ fn answers_are_followed_until_they_are_whole() {
 }
 
 #[test]
-fn chains_of_names_without_an_end_are_left() {
+fn endless_cname_chain_is_abandoned() {
     let alias = |number: usize| Record {
         name: format!("a{number}.example"),
         ttl: 0,
@@ -351,7 +351,7 @@ fn chains_of_names_without_an_end_are_left() {
 }
 
 #[test]
-fn services_are_their_healthy_instances() {
+fn service_resolves_to_its_healthy_instances() {
     let found = || {
         Ok(Response::HealthOf(read(vec![
             instance(1, "", PASSING),
@@ -382,7 +382,7 @@ fn services_are_their_healthy_instances() {
 }
 
 #[test]
-fn nodes_have_addresses_and_texts() {
+fn nodes_have_address_and_txt_records() {
     let mut node = Node { name: "n1".into(), address: "10.0.0.1".into(), ..Node::default() };
     node.meta.insert("rack".into(), "7".into());
     let found =
@@ -396,7 +396,7 @@ fn nodes_have_addresses_and_texts() {
 }
 
 #[test]
-fn addresses_that_no_node_has_may_be_those_of_services() {
+fn reverse_lookup_falls_back_to_services() {
     let options = Options::default();
     let reverse = |found: Vec<catalog::Instance>| {
         let Lookup::Ask(nodes) = look_up(&options, question("9.0.9.10.in-addr.arpa", Kind::Ptr)) else { panic!() };
@@ -417,7 +417,7 @@ fn addresses_that_no_node_has_may_be_those_of_services() {
 }
 
 #[test]
-fn old_answers_are_asked_for_again_at_the_leader() {
+fn stale_reply_is_retried_on_the_leader() {
     let options = Options { max_stale: Duration::from_secs(5), ..Options::default() };
     let Lookup::Ask(query) = look_up(&options, question("web.service.consul", Kind::A)) else {
         panic!("it needs a call")
@@ -431,7 +431,7 @@ fn old_answers_are_asked_for_again_at_the_leader() {
 }
 
 #[test]
-fn ttl_is_that_of_the_longest_pattern() {
+fn longest_ttl_pattern_wins() {
     let ttls = [("*", 1), ("web*", 2), ("web-a*", 3), ("web-api", 4)];
     let service_ttl = ttls.map(|(name, ttl)| (name.to_owned(), Duration::from_secs(ttl))).into();
     let options = Options { service_ttl, ..Options::default() };
@@ -439,7 +439,7 @@ fn ttl_is_that_of_the_longest_pattern() {
     assert_eq!(names.map(|name| options.ttl_of(name).as_secs()), [1, 2, 3, 4]);
 }
 
-/// Returns an instance of a small catalog. Equal numbers are the same node.
+/// Returns a random instance from a small catalog. Instances with the same node number share a node.
 fn random_instance(rng: &mut Rng, has_names: bool) -> Instance {
     let number = rng.below(30);
     let address = match number % 5 {
@@ -461,7 +461,8 @@ fn random_instance(rng: &mut Rng, has_names: bool) -> Instance {
     Instance { node: Arc::new(node), service: Arc::new(service), checks: vec![Arc::new(check)] }
 }
 
-/// Returns the data of all answers, and the addresses of their hosts, as the documents have it: each instance looked at by itself.
+/// Returns the expected answer data and host addresses. This simple model follows the documentation and considers each
+/// instance separately.
 fn expected(kind: Kind, instances: &[Instance]) -> (BTreeSet<Data>, BTreeSet<(String, Data)>) {
     let (mut answers, mut hosts) = (BTreeSet::new(), BTreeSet::new());
     let data_of = |address: &str| match address.parse() {
@@ -495,7 +496,7 @@ fn expected(kind: Kind, instances: &[Instance]) -> (BTreeSet<Data>, BTreeSet<(St
             hosts.extend(Some((target.clone(), data)).filter(|(_, data)| *data != Data::Cname(target)));
         }
     }
-    // Whoever has only another name is left out beside addresses of any family.
+    // Instances with only a host name are omitted if any instance has an IP address.
     let has_address = |Instance { node, service, checks }: &Instance| {
         let address = if service.address.is_empty() { &node.address } else { &service.address };
         checks[0].status != CRITICAL && address.parse::<IpAddr>().is_ok()
@@ -533,7 +534,7 @@ fn answers_for_random_services_hold_each_healthy_instance_once() {
             answer.additionals.iter().map(|record| (record.name.clone(), record.data.clone())).collect()
         };
         assert_eq!((addresses(&answer), answer.additionals.len()), (hosts.clone(), hosts.len()));
-        // Less of it is a part of it, whole in itself.
+        // A limited answer is a subset of the full answer, and includes the addresses of exactly its own targets.
         let most = rng.below(20) as usize + 1;
         let part = ask(most, &mut rng);
         assert_eq!(part.answers.len(), all.len().min(most), "{kind:?}");
@@ -549,7 +550,7 @@ fn answers_for_random_services_hold_each_healthy_instance_once() {
 }
 
 #[test]
-fn names_above_those_of_prepared_queries_exist() {
+fn suffixes_of_prepared_query_names_exist() {
     let options = Options::default();
     let code = |name: &str, queries: &[prepared::Query]| {
         let Lookup::Ask(query) = look_up(&options, question(name, Kind::A)) else { panic!("{name}") };
@@ -576,7 +577,7 @@ fn names_above_those_of_prepared_queries_exist() {
 }
 
 #[test]
-fn names_that_dns_cannot_have_are_recognized() {
+fn invalid_dns_names_are_detected() {
     for valid in ["a", "a.b-c", "_web._tcp.x", "*.x", "4.3.2.1", &"a".repeat(63)] {
         assert!(is_valid(valid), "{valid}");
     }

@@ -1,16 +1,17 @@
-//! The latest user events of an agent: those that targeted it, in the order in which it received them.
+//! A buffer of this agent's most recent user events, in order of arrival. It holds only events that targeted this
+//! agent.
 
 use std::collections::VecDeque;
 
 use crate::api::event::{Event, EventList, index_of};
 
-/// The number of events in the buffer (as in Consul).
+/// The maximum number of events in the buffer (as in Consul).
 pub const KEPT: usize = 256;
 
-/// The index of a list without events. It is not 0, which would never block.
+/// The index of an empty event list. The value is not 0, because a query with index 0 never blocks.
 pub const EMPTY_INDEX: u64 = 1;
 
-/// A selection of events. An empty field selects all.
+/// Criteria for selecting events. An empty field matches every event.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Selection<'a> {
     /// The name that the events must have.
@@ -35,25 +36,25 @@ impl Selection<'_> {
     }
 }
 
-/// The latest events. Invariant: never more than [`KEPT`].
+/// The most recent events. The buffer never holds more than [`KEPT`] events.
 #[derive(Clone, Debug, Default)]
 pub struct Buffer(VecDeque<Event>);
 
 impl Buffer {
-    /// Adds an event, and returns the oldest one if that had to make room.
+    /// Adds an event. If the buffer was full, evicts and returns the oldest event.
     pub fn push(&mut self, event: Event) -> Option<Event> {
         let evicted = if self.0.len() == KEPT { self.0.pop_front() } else { None };
         self.0.push_back(event);
         evicted
     }
 
-    /// Returns the index of [`list`](Self::list).
+    /// Returns the index that [`list`](Self::list) would report for this selection.
     #[must_use]
     pub fn index(&self, selection: Selection<'_>) -> u64 {
         self.0.iter().rfind(|event| selection.has(event)).map_or(EMPTY_INDEX, |newest| index_of(newest.id))
     }
 
-    /// Returns the selected events, the newest last.
+    /// Returns the selected events, oldest first.
     #[must_use]
     pub fn list(&self, selection: Selection<'_>) -> EventList {
         let events = self.0.iter().filter(|event| selection.has(event)).cloned().collect();
@@ -72,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn index_is_that_of_newest_selected_event() {
+    fn index_comes_from_newest_selected_event() {
         let mut buffer = Buffer::default();
         let a = Selection { name: "a", ..Selection::default() };
         assert_eq!(buffer.list(a), EventList { index: EMPTY_INDEX, events: Vec::new() });

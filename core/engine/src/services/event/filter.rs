@@ -1,8 +1,7 @@
-//! The targets of a user event: nodes whose name matches a pattern, or that have a matching service, or one with a
-//! matching tag.
+//! Filters that select the targets of a user event by node name, service and service tag.
 //!
-//! Patterns are searched for, not anchored, and follow Go's grammar (see [`pattern`]). The service filter matches
-//! service IDs, as in Consul; the tag filter matches the tags of the same service.
+//! Patterns are unanchored and use Go's regular expression syntax (see [`pattern`]). The service filter matches service
+//! IDs, as in Consul. Both the service filter and the tag filter must match the same service.
 
 use regex::bytes::Regex;
 
@@ -10,7 +9,7 @@ use crate::api::event::Event;
 use crate::api::{Error, EventFilter};
 use crate::rules::pattern;
 
-/// The properties of an agent that filters match.
+/// The properties of an agent that an event's filters are matched against.
 #[derive(Clone, Copy, Debug)]
 pub struct Target<'a> {
     /// The name of the agent's node.
@@ -31,7 +30,7 @@ impl Audience {
     /// Compiles the filters of an event.
     ///
     /// # Errors
-    /// Fails if a filter is no valid pattern, or there is a tag filter but no service filter.
+    /// Fails if a filter is not a valid pattern, or if there is a tag filter but no service filter.
     pub fn of(event: &Event) -> Result<Self, Error> {
         let filter = |which: EventFilter, expression: &str| {
             if expression.is_empty() {
@@ -49,13 +48,13 @@ impl Audience {
         Ok(Self { node, service, tag })
     }
 
-    /// Returns whether a node of this name can be a target, if it has the right services.
+    /// Returns whether the node filter matches this name. The service and tag filters are not checked.
     #[must_use]
     pub fn may_have_node(&self, node: &str) -> bool {
         self.node.as_ref().is_none_or(|filter| filter.is_match(node.as_bytes()))
     }
 
-    /// Returns whether an agent is a target.
+    /// Returns whether an agent matches all the filters.
     #[must_use]
     pub fn has(&self, target: &Target<'_>) -> bool {
         let matches =
@@ -108,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn filter_errors_are_consuls() {
+    fn filter_errors_match_consul() {
         for (node, service, tag, expected) in [
             ("(", "", "", "Invalid node filter: error parsing regexp: missing closing ): `(`"),
             ("", "(", "", "Invalid service filter: error parsing regexp: missing closing ): `(`"),

@@ -1,8 +1,8 @@
-//! User events above gossip: their encoding, their filters, and the latest ones.
+//! User events, layered on top of gossip: their encoding, their filters, and a buffer of recent events.
 //!
-//! Gossip delivers every event to every agent, once (see [`crate::gossip`]). Each agent then decides for itself whether
-//! it is a target of the event ([`filter`]), and keeps the latest of those events ([`buffer`]). This module encodes
-//! names, payloads and filters; gossip carries bytes.
+//! Gossip delivers each event once to every agent (see [`crate::gossip`]). Each agent then decides whether it is a
+//! target of the event ([`filter`]), and keeps its most recent matching events ([`buffer`]). Gossip carries opaque
+//! bytes, so this module encodes the names, payloads and filters.
 
 pub mod buffer;
 pub mod filter;
@@ -20,23 +20,24 @@ use crate::api::exec::NAMED_EVENT_PREFIX;
 use crate::gossip::{TimedEvent, UserEvent};
 use crate::peers::wire;
 
-/// The prefix of user events' names in the pool, which distinguishes them from any other event. It counts against the
-/// size of an event, as in Serf.
+/// The name prefix that distinguishes user events from other gossip events. The prefix counts towards the size of an
+/// event, as in Serf.
 pub const PREFIX: &str = "consul:event:";
 
-/// The name of the events that start remote execution. They are not shown to users.
+/// The name of the events that start remote execution. These events are hidden from users.
 pub const REMOTE_EXECUTION: &str = "_rexec";
 
 /// The version of [`Body`]. Events of another version are ignored.
 const VERSION: u8 = 1;
 
-/// Returns the version of an event. Events that announce named commands have their own version. Older agents ignore it, and
-/// cannot produce it: an older server would fire such an event without checking the `command` rule.
+/// Returns the encoding version for an event with this name. Events that announce named commands have a separate
+/// version, which older agents ignore and cannot produce. Without this separation, an older server could fire such an
+/// event without checking the `command` ACL rule.
 fn version_of(name: &str) -> u8 {
     VERSION + u8::from(name.starts_with(NAMED_EVENT_PREFIX))
 }
 
-/// The payload of an event in the pool, which follows one byte with its version.
+/// The gossip payload of an event. A version byte precedes this payload.
 #[derive(Debug, Serialize, Deserialize)]
 struct Body {
     payload: Bytes,
@@ -59,7 +60,7 @@ pub fn encode(event: &Event) -> UserEvent {
     UserEvent { id: event.id, name: format!("{PREFIX}{}", event.name), payload: bytes.into() }
 }
 
-/// Decodes an event from gossip; returns `None` if it is no user event, or has an unknown version.
+/// Decodes an event from gossip. Returns `None` if the event is not a valid user event or has an unknown version.
 #[must_use]
 pub fn decode(timed: TimedEvent) -> Option<Event> {
     let TimedEvent { time, event: UserEvent { id, mut name, payload: bytes } } = timed;
@@ -96,11 +97,11 @@ mod tests {
 
     #[test]
     fn events_round_trip() {
-        let travelling = encode(&event());
-        assert_eq!(travelling.name, "consul:event:deploy");
-        let size = travelling.name.len() + travelling.payload.len();
+        let encoded = encode(&event());
+        assert_eq!(encoded.name, "consul:event:deploy");
+        let size = encoded.name.len() + encoded.payload.len();
         assert!(size < 40, "what wraps the payload is small: {size}");
-        assert_eq!(decode(TimedEvent { time: LamportTime(3), event: travelling }), Some(event()));
+        assert_eq!(decode(TimedEvent { time: LamportTime(3), event: encoded }), Some(event()));
     }
 
     #[test]

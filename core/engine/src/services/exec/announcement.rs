@@ -6,8 +6,9 @@
 //! | extended | `_rexec` | `{"Prefix": "_rexec", "Session": {"ID": "<id>"}}` |
 //! | named | `_lictor-run:<command>` | `{"Session": "<id>", "SHA256": "<base64>"}` |
 //!
-//! An extended job has a timeout or a health gate. Consul and older Lictor agents would ignore those fields, so they must not
-//! run the job. They cannot decode its payload. The event keeps the name `_rexec`, so the same ACL rule governs all shell jobs.
+//! An extended job has a timeout or a health gate (a wait for a service to become healthy). Consul agents and older
+//! Lictor agents would ignore those fields, so these agents must not run the job. The payload therefore has a shape
+//! that they cannot decode. The event keeps the name `_rexec`, so the same ACL rule governs all shell jobs.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -33,13 +34,13 @@ pub struct Announcement {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum JobKind {
-    /// A job that Consul's agents can run.
+    /// A job that Consul agents can also run.
     Plain,
     /// A shell job with a timeout or a health gate.
     Extended,
     /// A job that runs a named command.
     Named {
-        /// The command for which the servers authorized the event.
+        /// The name of the command. The servers checked the permission for this command when they authorized the event.
         command: String,
         /// The SHA-256 hash of the job's value, in base64.
         digest: String,
@@ -67,7 +68,7 @@ struct NamedJson {
     digest: String,
 }
 
-/// Returns the prefix of the keys of all jobs that run a named command.
+/// Returns the key prefix that all jobs of this named command share.
 #[must_use]
 pub fn named_prefix(command: &str) -> String {
     format!("{NAMED_KEY_PREFIX}{command}")
@@ -138,7 +139,8 @@ impl Announcement {
 }
 
 impl JobKind {
-    /// Checks that the event authorizes the job that the agent has read. `command` is decoded from `job`.
+    /// Checks that the announcement authorizes the job that the agent read from the store. `command` must have been
+    /// decoded from `job`.
     pub(super) fn verify(&self, job: &[u8], command: &CommandSpec) -> Result<(), Malformed> {
         let is_authorized = match (self, command) {
             (Self::Named { command, digest }, CommandSpec::Named { name, .. }) => {

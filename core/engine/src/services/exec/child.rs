@@ -1,40 +1,41 @@
-//! Child processes of remote execution, as the agent orders them and its owner runs them. The owner decides nothing.
+//! The interface between the agent and its driver for the child processes of remote execution. The agent makes all
+//! decisions, and the driver carries them out.
 //!
-//! A command has a process group of its own, no standard input, and one pipe for standard output and standard error,
-//! which keeps both in order. It has ended when its process has ended *and* nobody holds the pipe any more. So a
-//! process that it leaves in the background with the same output belongs to it, as with Consul. A background process
-//! with an output of its own is left alone, unless the group is killed.
+//! A command runs in its own process group and has no standard input. Standard output and standard error share one
+//! pipe, which preserves their order. A command has ended when its process has exited *and* no process holds the pipe
+//! open. A background process that inherits the pipe therefore counts as part of the command, as in Consul. A
+//! background process that redirects its output keeps running, unless the group is killed.
 
 use bytes::Bytes;
 
 use super::layout::CommandSpec;
 use crate::id::RunId;
 
-/// An order to the owner.
+/// An instruction for the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Starts a command. The owner reports on it with [`Event`]s until it has ended.
+    /// Starts a command. The driver reports [`Event`]s for the command until it has ended.
     Start {
-        /// Unique among all commands of one run of the agent.
+        /// The command's ID, which is unique until the agent restarts.
         id: RunId,
-        /// What to run. A command line goes to `/bin/sh -c`. A script goes into a file that only the agent's user can
-        /// read, and that exists as long as the command runs; `/bin/sh` reads it, unless it begins with `#!`.
-        /// The agent resolves named commands itself, so this is never [`CommandSpec::Named`].
+        /// The command to run. A command line is passed to `/bin/sh -c`. A script is written to a file, which exists
+        /// while the command runs and is readable only by the agent's user. `/bin/sh` interprets the script unless the
+        /// script begins with `#!`. The agent resolves named commands itself, so this is never [`CommandSpec::Named`].
         order: CommandSpec,
-        /// Bytes of output that the owner may report until an [`Action::Read`] allows more. Further output waits in the
-        /// pipe, and the command waits with it.
+        /// The initial output credit in bytes. The driver may report this much output, and must then wait until an
+        /// [`Action::Read`] grants more. Further output stays in the pipe, so the command blocks once the pipe is full.
         credit: usize,
-        /// Variables that the command gets in addition to the environment of the agent.
+        /// Additional environment variables for the command, which also inherits the agent's environment.
         env: Vec<(String, String)>,
     },
-    /// Allows the owner to report more output of a command.
+    /// Allows the driver to report more output of a command.
     Read {
         /// The command.
         id: RunId,
-        /// Additional bytes that the owner may report.
+        /// The number of additional bytes that the driver may report.
         bytes: usize,
     },
-    /// Tells the owner to read all further output of a command and throw it away.
+    /// Makes the driver read and discard all further output of a command.
     Discard {
         /// The command.
         id: RunId,
@@ -51,31 +52,32 @@ pub enum Action {
 /// A signal for a process group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Signal {
-    /// `SIGTERM`: asks the command to end. When the command has ended, the owner kills the rest of its process group.
+    /// `SIGTERM`, which asks the command to exit. Once the command has ended, the driver kills the rest of its process
+    /// group.
     Terminate,
-    /// `SIGKILL`. The command then counts as ended as soon as its process is dead, even if somebody still holds the
-    /// pipe. Output that was not reported by then is lost.
+    /// `SIGKILL`. The command counts as ended as soon as its process is dead, even if another process still holds the
+    /// pipe open. Output that has not been reported by then is lost.
     Kill,
 }
 
-/// A report of the owner on a command. Nothing follows [`Event::Ended`].
+/// An event that the driver reports for a command. [`Event::Ended`] is always the last one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// Output of the command, never empty, in the order in which it was written.
+    /// A non-empty chunk of the command's output. Chunks are reported in the order they were written.
     Wrote(Bytes),
     /// The command has ended.
     Ended(Ended),
 }
 
-/// The way in which a command ended.
+/// The outcome of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ended {
     /// The process exited, or was killed by a signal.
     Exited {
-        /// The exit code; `None` after a signal.
+        /// The exit code, or `None` if a signal killed the process.
         code: Option<i32>,
     },
-    /// The owner could not start the command, or lost track of it.
+    /// The driver could not start the command, or lost track of it.
     Failed {
         /// The reason, for operators.
         reason: String,

@@ -1,19 +1,20 @@
-//! Buffer that cuts a command's output into chunks: each is full, or half a second old.
+//! A buffer that splits a command's output into chunks. A chunk is due when it is full or half a second old.
 
 use bytes::{Bytes, BytesMut};
 
 use crate::time::{Duration, Instant};
 
-/// Time after which a chunk is due even if it is not full.
+/// The maximum time that output waits in the buffer. After this delay, a chunk is due even if it is not full.
 pub(super) const FLUSH_DELAY: Duration = Duration::from_millis(500);
 
-/// Output that waits to be sent. The credit of the command bounds its size.
+/// Output that has not been sent yet. The buffer's size is bounded by the command's output credit (the number of bytes
+/// that the driver may report).
 #[derive(Debug, Default)]
 pub(super) struct Chunks {
     buffer: BytesMut,
-    /// The earliest time at which anything in `buffer` can have arrived.
+    /// The approximate arrival time of the oldest byte in `buffer`. `FLUSH_DELAY` is counted from this time.
     oldest_at: Instant,
-    /// Arrival time of the latest output.
+    /// The arrival time of the most recent output.
     newest_at: Instant,
 }
 
@@ -37,7 +38,7 @@ impl Chunks {
         self.buffer.len()
     }
 
-    /// Returns when the next chunk is due, given the size of a full one; `None` if the buffer is empty.
+    /// Returns when the next chunk is due, or `None` if the buffer is empty. `max_bytes` is the size of a full chunk.
     pub(super) fn due(&self, max_bytes: usize) -> Option<Instant> {
         match self.buffer.len() {
             0 => None,
@@ -46,13 +47,14 @@ impl Chunks {
         }
     }
 
-    /// Removes and returns the next chunk of up to `max_bytes`, whether it is due or not. Returns an empty one if the
+    /// Removes and returns the next chunk of up to `max_bytes`, even if it is not due. Returns an empty chunk if the
     /// buffer is empty.
     pub(super) fn take(&mut self, max_bytes: usize) -> Bytes {
         let chunk = self.buffer.split_to(self.buffer.len().min(max_bytes)).freeze();
-        // Only the last byte is known to have arrived at that time; the others arrived a little earlier.
+        // This is an approximation: the last byte arrived at `newest_at`, but the others may have arrived slightly
+        // earlier.
         self.oldest_at = self.newest_at;
-        // A copy, so that a chunk does not keep the whole buffer in memory.
+        // Copy the bytes so that the chunk does not keep the whole buffer in memory.
         Bytes::copy_from_slice(&chunk)
     }
 

@@ -1,18 +1,18 @@
-//! Receiving end of the direct stream: collects the output of commands on many nodes for a coordinator, so that it need
-//! not go through the servers' log.
+//! The receiving end of the direct stream. The collector gathers command output from many nodes for a coordinator, so
+//! that the output bypasses the raft log.
 //!
-//! The coordinator has its agent open an *inbox* for the job, and names the inbox in the job. Agents that run the job
-//! send pieces there (`stream.rs`), which wait until the coordinator collects them. The coordinator acknowledges a
-//! piece with its next request. The collector keeps the piece until then, as the response may have got lost, and only
-//! then may the command write more. So output never piles up, however slow the reader is.
+//! The coordinator asks its agent to open an *inbox* for the job, and includes the inbox in the job's description.
+//! Agents that run the job send output chunks to the inbox (`stream.rs`). The inbox buffers the chunks until the
+//! coordinator fetches them. The coordinator acknowledges a chunk in its next request. The collector keeps the chunk
+//! until then, because the response may have been lost. The command may write more only after the acknowledgement, so
+//! output never piles up behind a slow reader.
 //!
-//! Everything is bounded. An inbox holds [`config::Exec::inbox_bytes`](crate::config::Exec::inbox_bytes), and each node
-//! learns its share of that as its window. There are at most [`MAX_INBOXES`], and one without requests for
-//! [`IDLE_TIMEOUT`] closes. A node that is not admitted, or not any more, learns that its output is not collected here,
-//! and falls back to the store.
+//! Memory use is bounded. An inbox holds up to [`config::Exec::inbox_bytes`](crate::config::Exec::inbox_bytes), and
+//! each node gets a share of that space as its flow-control window. There are at most [`MAX_INBOXES`] inboxes, and an
+//! inbox closes after [`IDLE_TIMEOUT`] without a request. If a node is not admitted or its inbox has closed, the
+//! collector notifies the node, which then falls back to the store.
 //!
-//! What an inbox holds was sent there on behalf of whoever wrote the job. Only the token that opened the inbox may see
-//! it.
+//! The output in an inbox belongs to the author of the job. Only the token that opened the inbox may read it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -28,46 +28,47 @@ use crate::id::{PeerId, RunId, Ticket};
 use crate::peers::rpc::{MAX_PIECE_BYTES, OutputAck, OutputSource};
 use crate::time::{Duration, Instant};
 
-/// Limit of open inboxes.
+/// The maximum number of open inboxes.
 pub const MAX_INBOXES: usize = 64;
 
-/// Bounds of a node's window, in bytes.
+/// The minimum and maximum size of a node's window, in bytes.
 const MIN_WINDOW: usize = 4 << 10;
 const MAX_WINDOW: usize = 512 << 10;
 
-/// Limit of pieces of one node that wait, however small they are.
+/// The maximum number of buffered chunks per node, regardless of their size.
 pub(super) const MAX_PIECES: u32 = 64;
 
-/// Size at which a response is full. The last piece may exceed it.
+/// The size limit of a response in bytes. The last chunk of a response may take it over this limit.
 const MAX_ANSWER_BYTES: usize = 512 << 10;
 
-/// Time without a request after which an inbox closes. A coordinator makes at least two in that time.
+/// The idle timeout of an inbox. The inbox closes if it gets no request for this long. A coordinator sends at least two
+/// requests in this period.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 
-/// An action that the collector asks of the agent around it.
+/// An action that the collector asks the agent to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CollectorOutput {
     /// Sends an acknowledgement to an agent that runs a command.
     Send {
         /// The receiving agent.
         peer: PeerId,
-        /// Address of that agent.
+        /// The address of the receiving agent.
         address: SocketAddr,
         /// The acknowledgement.
         ack: OutputAck,
     },
-    /// Answers a pending request of the coordinator.
+    /// Answers a pending request from the coordinator.
     Answer {
         /// The request.
         ticket: Ticket,
-        /// New pieces; none if a later request has taken the place of this one.
+        /// The new chunks. Empty if a later request has superseded this one.
         pieces: Vec<Piece>,
     },
-    /// Refuses a pending request, as its inbox has closed.
+    /// Rejects a pending request because its inbox has closed.
     Refuse(Ticket),
 }
 
-/// The inboxes of an agent.
+/// The state machine that manages an agent's inboxes of job output.
 ///
 /// Invariants: `by_id` refers to exactly the inboxes in `inboxes`; no inbox holds more than `inbox_bytes`.
 #[derive(Debug)]
@@ -78,35 +79,36 @@ pub struct Collector {
     outputs: VecDeque<CollectorOutput>,
 }
 
-/// Collected output of one job.
+/// The collected output of one job.
 #[derive(Debug)]
 struct JobInbox {
     id: Uuid,
     /// The token that opened the inbox.
     owner: Option<String>,
-    /// Limit of bytes for all nodes together.
+    /// The maximum number of bytes buffered across all nodes.
     limit: usize,
     nodes: BTreeMap<String, Node>,
-    /// Bytes held for all nodes together.
+    /// The number of bytes buffered across all nodes.
     bytes: usize,
     pending: Option<PendingCollect>,
-    /// When the inbox closes if there is no further request.
+    /// The idle deadline. The inbox closes at this time unless another request arrives.
     idle_at: Instant,
-    /// Name of the node whose piece came last in the latest response. The next response begins after it.
+    /// The node that supplied the last chunk of the previous response. The next response starts with the following
+    /// node.
     last: String,
 }
 
-/// A request of the coordinator that waits for new output.
+/// A pending request from the coordinator. The request is waiting for new output.
 #[derive(Debug)]
 struct PendingCollect {
     ticket: Ticket,
     progress: BTreeMap<String, Progress>,
 }
 
-/// Collected output of one node.
+/// The collected output of one node.
 ///
-/// Invariants: `acknowledged` ≤ `received`; all pieces from `acknowledged` up to `received` are held, and the piece
-/// `received` is not; `bytes` is the size of all pieces held.
+/// Invariants: `acknowledged <= received`. All chunks in `acknowledged..received` are buffered, and chunk `received` is
+/// not. `bytes` is the total size of the buffered chunks.
 #[derive(Debug)]
 struct Node {
     peer: PeerId,
@@ -119,18 +121,20 @@ struct Node {
 }
 
 impl Collector {
-    /// Creates a collector without inboxes. Each inbox may hold `inbox_bytes`, but at least two pieces of the largest
-    /// size.
+    /// Creates a collector with no inboxes. The capacity of each inbox is `inbox_bytes` or two maximum-size chunks,
+    /// whichever is larger.
     #[must_use]
     pub fn new(inbox_bytes: usize) -> Self {
         let inbox_bytes = inbox_bytes.max(2 * MAX_PIECE_BYTES);
         Self { inbox_bytes, inboxes: BTreeMap::new(), by_id: BTreeMap::new(), outputs: VecDeque::new() }
     }
 
-    /// Opens an inbox with this ID for a job, unless the job has one. Returns the ID of the job's inbox.
+    /// Opens an inbox for a job and gives it this ID, unless the job already has an inbox. Returns the ID of the job's
+    /// inbox.
     ///
     /// # Errors
-    /// [`Error::Busy`] if there are too many inboxes, [`Error::PermissionDenied`] if another token opened it.
+    /// Returns [`Error::Busy`] if there are too many inboxes, or [`Error::PermissionDenied`] if another token opened
+    /// the job's inbox.
     pub fn open(&mut self, now: Instant, path: JobPath, owner: Option<&str>, id: Uuid) -> Result<Uuid, Error> {
         if let Some(inbox) = self.inboxes.get_mut(&path) {
             inbox.check_owner(owner)?;
@@ -149,12 +153,13 @@ impl Collector {
         Ok(id)
     }
 
-    /// Returns the output that has arrived beyond `progress`, and releases what the coordinator has acknowledged. If
-    /// nothing is new, returns `None`: the request then waits until `until`, in place of one that waited before, for
-    /// [`CollectorOutput::Answer`].
+    /// Returns the chunks that follow `progress`, and frees the chunks that the coordinator has acknowledged. Returns
+    /// `None` if there are no new chunks. In that case, the request waits for a [`CollectorOutput::Answer`], with
+    /// `until` as its deadline. Each request supersedes any earlier request that is still waiting.
     ///
     /// # Errors
-    /// [`Error::NotCollected`] if the job has no inbox, [`Error::PermissionDenied`] if another token opened it.
+    /// Returns [`Error::NotCollected`] if the job has no inbox, or [`Error::PermissionDenied`] if another token opened
+    /// the inbox.
     pub fn collect(
         &mut self,
         path: &JobPath,
@@ -182,24 +187,24 @@ impl Collector {
         Ok(Some(pieces))
     }
 
-    /// Forgets a pending request whose time is over.
+    /// Drops a pending request that has timed out.
     pub fn give_up(&mut self, path: &JobPath, ticket: Ticket) {
         if let Some(inbox) = self.inboxes.get_mut(path) {
             inbox.pending.take_if(|pending| pending.ticket == ticket);
         }
     }
 
-    /// Closes the inbox of a job at the coordinator's request, if there is one.
+    /// Closes a job's inbox at the coordinator's request. Does nothing if the job has no inbox.
     ///
     /// # Errors
-    /// [`Error::PermissionDenied`] if another token opened it.
+    /// Returns [`Error::PermissionDenied`] if another token opened the inbox.
     pub fn end(&mut self, path: &JobPath, owner: Option<&str>) -> Result<(), Error> {
         self.inboxes.get(path).map_or(Ok(()), |inbox| inbox.check_owner(owner))?;
         self.close(path);
         Ok(())
     }
 
-    /// Closes the inbox of a job, and tells the agents that send to it.
+    /// Closes a job's inbox and notifies the agents that send to it.
     fn close(&mut self, path: &JobPath) {
         let Some(inbox) = self.inboxes.remove(path) else { return };
         self.by_id.remove(&inbox.id);
@@ -212,7 +217,7 @@ impl Collector {
         }
     }
 
-    /// Takes a piece of output from an agent.
+    /// Handles a chunk of output from an agent.
     pub fn handle_piece(
         &mut self,
         (peer, address): (PeerId, SocketAddr),
@@ -229,14 +234,15 @@ impl Collector {
         self.outputs.extend(answer.into_iter().chain(answered));
     }
 
-    /// Takes an agent's request for an acknowledgement.
+    /// Handles an agent's request for an acknowledgement.
     pub fn handle_acknowledgement_request(&mut self, (peer, address): (PeerId, SocketAddr), source: &OutputSource) {
         let Some((inbox, name)) = self.admit_source(peer, address, source) else { return };
         let answer = inbox.acknowledge(name);
         self.outputs.extend(answer);
     }
 
-    /// Returns the inbox for a source, and admits its node there. Tells the agent if that is not possible.
+    /// Admits the sending node to the inbox that the `OutputSource` names. Returns the inbox and the node name. On
+    /// failure, notifies the sending agent and returns `None`.
     fn admit_source<'a>(
         &'a mut self,
         peer: PeerId,
@@ -257,6 +263,9 @@ impl Collector {
 
     /// Closes idle inboxes.
     pub fn handle_timeout(&mut self, now: Instant) {
+        if self.inboxes.is_empty() {
+            return;
+        }
         let idle: Vec<JobPath> =
             self.inboxes.iter().filter(|(_, inbox)| inbox.idle_at <= now).map(|(path, _)| path.clone()).collect();
         for path in idle {
@@ -275,7 +284,7 @@ impl Collector {
         self.outputs.pop_front()
     }
 
-    /// Returns the size of each inbox's content in bytes, for checkers and statistics.
+    /// Returns the number of bytes buffered in each inbox, for checkers and statistics.
     pub fn holds(&self) -> impl Iterator<Item = usize> {
         let pieces = |node: &Node| node.pieces.values().map(Bytes::len).sum::<usize>();
         self.inboxes.values().map(move |inbox| inbox.nodes.values().map(pieces).sum())
@@ -288,15 +297,15 @@ impl JobInbox {
         if self.owner.as_deref() == owner { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
-    /// Returns whether the node may send to this inbox. A new node may if there is a share for it. No other agent or
-    /// command can take a node's place.
+    /// Returns whether the node may send to this inbox. A new node is admitted if the inbox has space for another
+    /// window. Once a node is admitted, no other agent or command can send under its name.
     fn admit(&mut self, peer: PeerId, address: SocketAddr, source: &OutputSource) -> bool {
         if let Some(node) = self.nodes.get_mut(&source.node) {
-            let is_it = (node.peer, node.run) == (peer, source.run);
-            if is_it {
+            let is_same_source = (node.peer, node.run) == (peer, source.run);
+            if is_same_source {
                 node.address = address;
             }
-            return is_it;
+            return is_same_source;
         }
         if self.nodes.len() >= self.limit / MIN_WINDOW {
             return false;
@@ -307,7 +316,7 @@ impl JobInbox {
         true
     }
 
-    /// Stores a piece if it is new and fits.
+    /// Buffers a chunk if it is new and fits.
     fn store(&mut self, name: &str, number: u32, bytes: &Bytes) {
         let window = self.window();
         let Some(node) = self.nodes.get(name) else { return };
@@ -315,7 +324,7 @@ impl JobInbox {
         let wanted = number >= node.acknowledged
             && number - node.acknowledged < MAX_PIECES
             && !node.pieces.contains_key(&number);
-        // All other pieces of the node may wait for this one.
+        // The node's other chunks may all be waiting for this chunk, so accept it even if it exceeds the window.
         let needed = next && node.received == node.acknowledged;
         if !wanted || (beyond && !needed) {
             return;
@@ -332,7 +341,7 @@ impl JobInbox {
         }
     }
 
-    /// Makes room, as far as possible, by dropping pieces that wait for an earlier one. They will be sent again.
+    /// Tries to free `bytes` of space by dropping chunks that arrived out of order. Their senders will retransmit them.
     fn make_room(&mut self, bytes: usize) {
         for node in self.nodes.values_mut() {
             while self.bytes + bytes > self.limit
@@ -345,8 +354,8 @@ impl JobInbox {
         }
     }
 
-    /// Drops the pieces before `taken`, which the coordinator has acknowledged. Returns the acknowledgement for the
-    /// node, if it has changed.
+    /// Drops the chunks before `taken`, which the coordinator has acknowledged. Returns a new acknowledgement for the
+    /// node if the coordinator made progress.
     fn release(&mut self, name: &str, taken: u32) -> Option<CollectorOutput> {
         let node = self.nodes.get_mut(name)?;
         let taken = taken.min(node.received);
@@ -361,7 +370,7 @@ impl JobInbox {
         self.acknowledge(name)
     }
 
-    /// Returns the pieces beyond `progress`, one of each node in turn.
+    /// Returns the chunks that follow `progress`, taken from the nodes in round-robin order.
     fn next_pieces(&mut self, progress: &BTreeMap<String, Progress>) -> Vec<Piece> {
         let next_of = |name: &String, node: &Node| {
             let known = progress.get(name).map_or(0, |progress| progress.have);
@@ -388,7 +397,7 @@ impl JobInbox {
         pieces
     }
 
-    /// Answers the pending request if a piece of this node is new to it.
+    /// Answers the pending request if this node has a new chunk for the coordinator.
     fn answer_pending(&mut self, name: &str) -> Option<CollectorOutput> {
         let (pending, node) = (self.pending.as_ref()?, self.nodes.get(name)?);
         let known = pending.progress.get(name).map_or(0, |progress| progress.have);
@@ -400,7 +409,7 @@ impl JobInbox {
         Some(CollectorOutput::Answer { ticket, pieces })
     }
 
-    /// Returns the window of each node: its share of the inbox.
+    /// Returns the window size of each node, which is its share of the inbox.
     fn window(&self) -> usize {
         (self.limit / self.nodes.len().max(1)).clamp(MIN_WINDOW, MAX_WINDOW)
     }
@@ -414,7 +423,7 @@ impl JobInbox {
     }
 }
 
-/// Returns the answer to a source whose output is not collected here.
+/// Returns a negative acknowledgement, which tells the sender that this agent is not collecting its output.
 const fn not_collected(inbox: Uuid, run: RunId) -> OutputAck {
     OutputAck { inbox, run, open: false, taken: 0, have: 0, room: 0 }
 }

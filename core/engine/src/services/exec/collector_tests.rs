@@ -1,4 +1,4 @@
-//! Tests of one collector. The tests themselves play the agents and the coordinator.
+//! Unit tests for the collector. The tests act as the sending agents and as the coordinator.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ fn at(millis: u64) -> Instant {
     Instant::from_millis(millis)
 }
 
-/// Returns a collector with one inbox, whose ID and session are 1.
+/// Returns a collector with one open inbox. The inbox ID and the session ID are both 1.
 fn opened() -> Collector {
     let mut collector = Collector::new(INBOX_BYTES);
     assert_eq!(collector.open(at(0), path(1), None, Uuid::from_u128(1)), Ok(Uuid::from_u128(1)));
@@ -61,51 +61,51 @@ fn numbers(pieces: Vec<Piece>) -> Vec<(String, u32)> {
     pieces.into_iter().map(|piece| (piece.node, piece.number)).collect()
 }
 
-fn told(outputs: &[CollectorOutput]) -> Vec<(bool, u32, u32, u32)> {
-    let told = outputs.iter().filter_map(|step| match step {
+fn acks(outputs: &[CollectorOutput]) -> Vec<(bool, u32, u32, u32)> {
+    let acks = outputs.iter().filter_map(|step| match step {
         CollectorOutput::Send { ack, .. } => Some((ack.open, ack.taken, ack.have, ack.room)),
         _ => None,
     });
-    told.collect()
+    acks.collect()
 }
 
 #[test]
-fn piece_is_held_until_the_coordinator_acknowledges_it() {
+fn chunk_is_buffered_until_the_coordinator_acknowledges_it() {
     let mut collector = opened();
     assert_eq!(collect(&mut collector, 1, &[]), Ok(None));
     let outputs = piece(&mut collector, 1, 0, 10);
-    assert_eq!(told(&outputs), [(true, 0, 1, MAX_WINDOW as u32)]);
+    assert_eq!(acks(&outputs), [(true, 0, 1, MAX_WINDOW as u32)]);
     let Some(CollectorOutput::Answer { ticket: Ticket(1), pieces }) = outputs.last() else { panic!("{outputs:?}") };
     assert_eq!(numbers(pieces.clone()), [("n1".to_owned(), 0)]);
-    // That answer gets lost.
+    // The response is lost, so the coordinator repeats its request.
     assert_eq!(collect(&mut collector, 2, &[]), Ok(Some(vec![("n1".to_owned(), 0)])));
-    assert_eq!(steps_told(&mut collector), []);
-    // It is known, but not dealt with.
+    assert_eq!(drain_acks(&mut collector), []);
+    // The coordinator has received the chunk but has not processed it yet.
     assert_eq!(collect(&mut collector, 3, &[(1, 0, 1)]), Ok(None));
-    assert_eq!(steps_told(&mut collector), []);
+    assert_eq!(drain_acks(&mut collector), []);
     assert_eq!(collect(&mut collector, 4, &[(1, 1, 1)]), Ok(None));
-    assert_eq!(steps_told(&mut collector), [(true, 1, 1, MAX_WINDOW as u32)]);
+    assert_eq!(drain_acks(&mut collector), [(true, 1, 1, MAX_WINDOW as u32)]);
     assert_eq!(collector.holds().sum::<usize>(), 0);
 }
 
-fn steps_told(collector: &mut Collector) -> Vec<(bool, u32, u32, u32)> {
-    told(&outputs(collector))
+fn drain_acks(collector: &mut Collector) -> Vec<(bool, u32, u32, u32)> {
+    acks(&outputs(collector))
 }
 
 #[test]
-fn pieces_arrive_in_any_order_and_leave_in_theirs() {
+fn out_of_order_chunks_are_delivered_in_order() {
     let mut collector = opened();
     for number in [2, 1, 2, 4] {
-        assert_eq!(told(&piece(&mut collector, 1, number, 5)), [(true, 0, 0, MAX_WINDOW as u32)]);
+        assert_eq!(acks(&piece(&mut collector, 1, number, 5)), [(true, 0, 0, MAX_WINDOW as u32)]);
     }
     assert_eq!(collect(&mut collector, 1, &[]), Ok(None), "none of them is the next one");
-    assert_eq!(told(&piece(&mut collector, 1, 0, 5)), [(true, 0, 3, MAX_WINDOW as u32)]);
+    assert_eq!(acks(&piece(&mut collector, 1, 0, 5)), [(true, 0, 3, MAX_WINDOW as u32)]);
     assert_eq!(
         collect(&mut collector, 2, &[(1, 0, 1)]).unwrap().unwrap(),
         [("n1".to_owned(), 1), ("n1".to_owned(), 2)]
     );
     assert_eq!(
-        told(&piece(&mut collector, 1, MAX_PIECES, 5)),
+        acks(&piece(&mut collector, 1, MAX_PIECES, 5)),
         [(true, 0, 3, MAX_WINDOW as u32)],
         "that is too far ahead"
     );
@@ -113,11 +113,11 @@ fn pieces_arrive_in_any_order_and_leave_in_theirs() {
 }
 
 #[test]
-fn source_begins_at_its_first_piece() {
+fn source_starts_at_its_declared_first_chunk() {
     let mut collector = opened();
     let bytes = Bytes::from_static(b"x");
     collector.handle_acknowledgement_request(address(1), &source(1, 1, 16));
-    assert_eq!(steps_told(&mut collector), [(true, 16, 16, MAX_WINDOW as u32)]);
+    assert_eq!(drain_acks(&mut collector), [(true, 16, 16, MAX_WINDOW as u32)]);
     collector.handle_piece(address(1), &source(1, 1, 16), 15, &bytes);
     collector.handle_piece(address(1), &source(1, 1, 16), 16, &bytes);
     assert_eq!(collect(&mut collector, 1, &[]), Ok(Some(vec![("n1".to_owned(), 16)])));
@@ -129,14 +129,14 @@ fn window_is_shared_and_enforced() {
     let mut room = 0;
     for agent in 0..NODES as u64 + 1 {
         let outputs = piece(&mut collector, agent, 0, 1);
-        let (open, .., new) = told(&outputs)[0];
+        let (open, .., new) = acks(&outputs)[0];
         assert_eq!(open, agent < NODES as u64, "{agent}");
         if open {
             room = new;
         }
     }
     assert_eq!(room as usize, MIN_WINDOW);
-    // And if nobody keeps to it:
+    // The inbox limit holds even if every node ignores its window.
     for agent in 0..NODES as u64 {
         for number in 1..MAX_PIECES {
             piece(&mut collector, agent, number, MIN_WINDOW);
@@ -149,9 +149,9 @@ fn window_is_shared_and_enforced() {
 }
 
 #[test]
-fn missing_piece_displaces_later_ones() {
+fn missing_chunk_evicts_later_chunks() {
     let mut collector = opened();
-    // Eight nodes fill the inbox, and each has lost its first piece.
+    // Eight nodes fill the inbox, but the first chunk of each node was lost.
     for agent in 0..8 {
         collector.handle_acknowledgement_request(address(agent), &source(1, agent, 0));
     }
@@ -168,7 +168,7 @@ fn missing_piece_displaces_later_ones() {
 }
 
 #[test]
-fn nodes_are_served_in_turn() {
+fn nodes_are_served_round_robin() {
     let mut collector = opened();
     let mut done: BTreeMap<String, Progress> = BTreeMap::new();
     for agent in 0..40 {
@@ -192,31 +192,31 @@ fn nodes_are_served_in_turn() {
 }
 
 #[test]
-fn unknown_source_learns_that_it_is_not_collected() {
+fn unknown_source_is_rejected() {
     let mut collector = opened();
     collector.handle_acknowledgement_request(address(1), &source(2, 1, 0));
-    assert_eq!(steps_told(&mut collector), [(false, 0, 0, 0)]);
-    // Another agent, or another run of the same, takes nobody's place.
+    assert_eq!(drain_acks(&mut collector), [(false, 0, 0, 0)]);
+    // Neither another run on the same agent nor another agent can replace an admitted node.
     piece(&mut collector, 1, 0, 1);
     collector.handle_acknowledgement_request(address(1), &OutputSource { run: RunId(4), ..source(1, 1, 0) });
-    assert_eq!(steps_told(&mut collector), [(false, 0, 0, 0)]);
+    assert_eq!(drain_acks(&mut collector), [(false, 0, 0, 0)]);
     collector.handle_piece(address(2), &source(1, 1, 0), 1, &Bytes::from_static(b"x"));
-    assert_eq!(steps_told(&mut collector), [(false, 0, 0, 0)]);
+    assert_eq!(drain_acks(&mut collector), [(false, 0, 0, 0)]);
     assert_eq!(collect(&mut collector, 7, &[(1, 0, 1)]), Ok(None));
     collector.close(&path(1));
     let outputs = outputs(&mut collector);
     assert!(outputs.contains(&CollectorOutput::Refuse(Ticket(7))), "{outputs:?}");
-    assert_eq!(told(&outputs), [(false, 0, 0, 0)], "those who send hear it at once");
+    assert_eq!(acks(&outputs), [(false, 0, 0, 0)], "those who send hear it at once");
     let to = outputs
         .iter()
         .find_map(|step| if let CollectorOutput::Send { address, .. } = step { Some(*address) } else { None });
     assert_eq!(to, Some(address(1).1), "and nobody has taken their place");
     assert_eq!(collect(&mut collector, 8, &[]), Err(Error::NotCollected));
-    assert_eq!(told(&piece(&mut collector, 1, 1, 1)), [(false, 0, 0, 0)]);
+    assert_eq!(acks(&piece(&mut collector, 1, 1, 1)), [(false, 0, 0, 0)]);
 }
 
 #[test]
-fn inbox_is_closed_to_other_tokens() {
+fn inbox_rejects_other_tokens() {
     let mut collector = opened();
     piece(&mut collector, 1, 0, 1);
     for other in [Some("other"), Some("")] {
@@ -257,13 +257,13 @@ fn idle_inboxes_close_and_their_number_is_limited() {
 }
 
 proptest! {
-    /// Whatever arrives, in whatever order, the limits hold and the acknowledgements are consistent.
+    /// The limits hold and the acknowledgements are consistent for any sequence of inputs.
     #[test]
-    fn bounds_hold(happenings in prop::collection::vec((0u64..6, 0u32..90, 0usize..40_000, 0u8..12), 1..400)) {
+    fn bounds_hold(operations in prop::collection::vec((0u64..6, 0u32..90, 0usize..40_000, 0u8..12), 1..400)) {
         let mut collector = opened();
         let mut done: BTreeMap<u64, (u32, u32)> = BTreeMap::new();
-        for (agent, number, bytes, what) in happenings {
-            let said = match what {
+        for (agent, number, bytes, what) in operations {
+            let emitted = match what {
                 0 => {
                     let all: Vec<_> = done.iter().map(|(agent, (taken, have))| (*agent, *taken, *have)).collect();
                     let found = collect(&mut collector, 1, &all).unwrap().unwrap_or_default();
@@ -282,7 +282,7 @@ proptest! {
                 }
                 _ => piece(&mut collector, agent, number, bytes),
             };
-            for step in said {
+            for step in emitted {
                 match step {
                     CollectorOutput::Send { ack, .. } => {
                         prop_assert!(ack.open && ack.taken <= ack.have);

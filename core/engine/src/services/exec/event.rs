@@ -1,49 +1,49 @@
-//! Events of remote execution that operators may want to know about.
+//! Remote execution events that the agent logs for operators.
 
 use std::fmt;
 
 use super::layout::{CommandSpec, JobPath, Malformed};
 use crate::api::Error;
 
-/// An event in the life of a job on this agent.
+/// An event that reports the progress of a job on this agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JobEvent {
-    /// The agent ignored a job, as remote execution is disabled here.
+    /// The agent ignored a job because remote execution is disabled or the agent is leaving.
     Disabled,
-    /// The payload of an event names no job.
+    /// The payload of an event is not a valid job announcement.
     InvalidEvent {
-        /// What is wrong with the payload.
+        /// The problem with the payload.
         why: Malformed,
     },
-    /// The agent refused a job, as too many are running and waiting.
+    /// The agent rejected a job because too many jobs are running or queued.
     TooMany {
-        /// The refused job.
+        /// The rejected job.
         place: JobPath,
-        /// Limit of running and waiting jobs.
+        /// The maximum number of running and queued jobs.
         limit: usize,
     },
-    /// The agent accepted this job before, perhaps in a previous run, and does not run it again.
+    /// The agent skipped a job that it had already accepted, possibly before a restart.
     Known {
         /// The job.
         place: JobPath,
     },
-    /// The agent could not read a job, and does not run it.
+    /// The agent skipped a job because it could not read the job from the store.
     Unread {
         /// The job.
         place: JobPath,
-        /// The error of the read.
+        /// The error that the read returned.
         error: Error,
     },
-    /// The job does not exist, or not any more.
+    /// The job does not exist or has been deleted.
     NoJob {
-        /// The job that the event named.
+        /// The job that the event announced.
         place: JobPath,
     },
     /// A job's value is invalid.
     Malformed {
         /// The job.
         place: JobPath,
-        /// What is wrong with the value.
+        /// The problem with the value.
         why: Malformed,
     },
     /// A job's session ended before the agent could acknowledge the job.
@@ -51,7 +51,7 @@ pub enum JobEvent {
         /// The job.
         place: JobPath,
     },
-    /// The agent acknowledged a job and starts its command.
+    /// The agent acknowledged a job and is starting its command.
     Started {
         /// The job.
         place: JobPath,
@@ -72,44 +72,44 @@ pub enum JobEvent {
         /// The reason, for operators.
         reason: String,
     },
-    /// The command has written more than the limit. The rest of its output is dropped.
+    /// The command exceeded the output limit. The rest of its output is dropped.
     Truncated {
         /// The job.
         place: JobPath,
-        /// Limit in bytes.
+        /// The output limit in bytes.
         limit: u64,
     },
-    /// The direct stream of a job has ended early: the collecting agent closed it or is silent. The rest of the output
-    /// goes through the store.
+    /// A job's direct stream ended early, because the collecting agent closed the stream or stopped responding. The
+    /// rest of the output goes through the store.
     Uncollected {
         /// The job.
         place: JobPath,
     },
-    /// The agent gives up a job and kills what is left of its command.
+    /// The agent abandoned a job and is killing its remaining processes.
     Lost {
         /// The job.
         place: JobPath,
         /// The reason.
         why: Loss,
     },
-    /// A job has ended, and all of its output and its exit code are written.
+    /// A job has ended, and its output and exit code have been written.
     Ended {
         /// The job.
         place: JobPath,
-        /// Exit code of the command.
+        /// The exit code of the command.
         code: i32,
     },
 }
 
-/// The reason why the agent gives up a job.
+/// The reason why the agent abandoned a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// The job's session has ended: nobody waits for the job any more.
+    /// The job's session has ended, so no coordinator is waiting for the result.
     SessionEnded,
-    /// No server could be reached for too long.
+    /// All servers were unreachable for too long.
     ServersUnreachable(Error),
-    /// The agent's token does not allow it to answer the job. The operator has to change the agent's configuration or
-    /// the token's rules.
+    /// The agent's token is not allowed to write the job's results. The operator must change the agent's configuration
+    /// or the token's rules.
     Denied(Error),
     /// The agent is leaving.
     Leaving,

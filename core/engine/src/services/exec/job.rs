@@ -1,15 +1,17 @@
-//! One job on this agent, from the event to the exit code:
+//! The state machine for one job on this agent. A job goes through these stages, from the event to the exit code:
 //!
-//! 1. *Read*: the agent reads the job from any server. If that one does not have it, the leader must.
-//! 2. *Acknowledge*: the agent checks whether it acknowledged the job in a previous run, and acknowledges it if not.
-//!    The command starts only when that is certain, so the coordinator knows of every agent that runs it.
-//! 3. *Wait*: no more commands run at a time than the agent allows. The coordinator sees signs of life meanwhile.
-//! 4. *Run*: output goes out piece by piece (`output_sender.rs`).
-//! 5. *Exit*: the exit code is written after all output, and after the health gate if the job has one (`job/process.rs`).
+//! 1. *Read*: the agent reads the job from any server. If that fails or finds nothing, the agent reads from the leader.
+//! 2. *Acknowledge*: the agent acknowledges the job, unless it already did so before a restart. The command starts only
+//!    once the acknowledgement is written, so the coordinator knows of every agent that runs it.
+//! 3. *Wait*: the job is queued while the agent is at its limit of concurrent commands. A queued job sends heartbeats
+//!    to the coordinator.
+//! 4. *Run*: the output is sent in chunks (`output_sender.rs`).
+//! 5. *Exit*: the exit code is written after all output, and after the health gate if the job has one
+//!    (`job/process.rs`).
 //!
-//! Every write is an `acquire` with the job's session. It may be repeated, as it puts the same value under the same
-//! key. A refused write shows that the session has ended; so does the loss of the acknowledgement, which the job
-//! watches. The command then gets SIGTERM, and SIGKILL if it does not end.
+//! Every write is an `acquire` with the job's session. Writes are idempotent, so they can be retried. The job also
+//! watches its acknowledgement key. If that key disappears or a write is rejected, the session has ended. The command
+//! then gets SIGTERM, followed by SIGKILL if it does not exit.
 
 mod process;
 
@@ -28,28 +30,28 @@ use crate::id::{Index, RunId};
 use crate::peers::rpc::{OutputAck, OutputSource};
 use crate::time::{Duration, Instant};
 
-/// Time between SIGTERM and SIGKILL.
+/// The grace period between SIGTERM and SIGKILL.
 pub(super) const GRACE: Duration = Duration::from_secs(5);
 
-/// First pause before a failed write is repeated. Each further pause is twice as long, up to …
+/// The initial backoff before a failed write is retried. The backoff doubles after each failure.
 const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// … this one.
+/// The maximum backoff before a failed write is retried.
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(4);
-/// Time without a successful write after which the job is given up. Its session has ended by then: this is twice its
-/// usual TTL.
+/// The retry timeout for writes. The job is abandoned if its writes keep failing for this long. This is twice the usual
+/// session TTL, so the session has expired by then.
 pub(super) const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Longest duration of one blocking read of the acknowledgement.
+/// The maximum duration of one blocking query on the acknowledgement key.
 const WATCH_WAIT: Duration = Duration::from_secs(300);
-/// Least pause between two such reads.
+/// The minimum interval between two blocking queries on the acknowledgement key.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause after such a read has failed.
+/// The retry delay after a query on the acknowledgement key has failed.
 const WATCH_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The agent around a job, as far as the job may know it.
+/// The parts of the agent that a job can access.
 pub(super) struct JobContext<'a> {
     pub(super) now: Instant,
-    /// Name of this node.
+    /// This agent's node name.
     pub(super) node: &'a str,
     pub(super) options: &'a config::Exec,
     pub(super) outputs: &'a mut VecDeque<RunnerOutput>,
@@ -65,62 +67,62 @@ impl JobContext<'_> {
     }
 }
 
-/// Progress of a job.
+/// The stage that a job has reached.
 #[derive(Debug)]
 enum JobStage {
     /// The job is being read.
     Reading { consistent: bool },
-    /// The agent checks whether the job is acknowledged already.
+    /// The agent is checking whether it has already acknowledged the job.
     CheckingAck(Spec),
     /// The acknowledgement is being written.
     Acknowledging(Spec),
-    /// The command waits for its turn, runs, or its last output is being sent.
+    /// The command is queued or running, or its remaining output is being sent.
     Running,
     /// The exit code is being written.
     WritingExit(i32),
-    /// The job is given up, and its command has to end.
+    /// The job has been abandoned and is waiting for its command to exit.
     Terminating,
-    /// Nothing is left to do.
+    /// The job is finished and can be removed.
     Done,
 }
 
-/// The request that the job's next step depends on.
+/// The state of the job's current request. The job needs the reply before it can take its next step.
 #[derive(Debug)]
 enum PendingWork {
-    /// No request is open.
+    /// No request is pending.
     Idle,
     /// The request has been sent.
     InFlight(kv::Request),
-    /// The request failed and will be repeated at this time.
+    /// The request failed and will be retried at this time.
     RetryAt(kv::Request, Instant),
 }
 
-/// The blocking read of the acknowledgement.
+/// The state of the blocking query on the acknowledgement key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Watch {
     Off,
     InFlight,
-    /// The time of the next read, which waits for a change after this index.
+    /// The next query is due at this time, and will wait for a change after this index.
     Due(Instant, Index),
 }
 
-/// State of the command.
+/// The state of the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ProcessState {
-    /// Not before the job is acknowledged, and not before there is a command.
+    /// The command has not started, because the job is unacknowledged or queued.
     NotStarted,
-    /// The job has a health gate, and the agent has not verified yet that the service has checks.
+    /// The agent has yet to verify that the service of the job's health gate has health checks.
     CheckingService,
     Running,
-    /// The command succeeded at this time, and its service is not healthy yet.
+    /// The job is waiting for its service to become healthy. The command succeeded at the given time.
     AwaitingHealth(Instant),
     Ended(i32),
 }
 
-/// One job.
+/// A remote execution job on this agent.
 ///
-/// Invariants: at most one request for the next step is open, and one read of the acknowledgement; output waits only
-/// while `Running`; the command starts at most once, and only after the acknowledgement is written.
+/// Invariants: At most one `Work` request and one `Watch` request are pending. Output is buffered only in the `Running`
+/// stage. The command starts at most once, and only after the acknowledgement is written.
 #[derive(Debug)]
 pub(super) struct Job {
     id: RunId,
@@ -129,27 +131,28 @@ pub(super) struct Job {
     extensions: Extensions,
     stage: JobStage,
     work: PendingWork,
-    /// Time of the first failed write since the last successful one, and the pause before the next attempt.
+    /// The retry state while writes are failing. It holds the time at which the failures began, and the backoff before
+    /// the next attempt.
     failing: Option<(Instant, Duration)>,
     watch: Watch,
     process: ProcessState,
     timing: process::Timing,
-    /// The latest reason why the awaited service is not healthy.
-    obstacle: String,
-    /// The details of the result, if the job asks for them.
+    /// The reason why the health gate's service was unhealthy when it was last observed.
+    unhealthy_reason: String,
+    /// The details of the result, if the job requests them.
     report: Option<Report>,
-    /// The command, while it waits for its turn.
+    /// The command, while it is queued.
     waiting: Option<CommandSpec>,
-    /// Exists as soon as the job is acknowledged.
+    /// The sender of the command's output. It is created once the job is acknowledged.
     output_sender: Option<OutputSender>,
-    /// When to kill the command, once it has been terminated.
+    /// The time at which to send SIGKILL. It is set when SIGTERM is sent.
     kill_at: Option<Instant>,
     /// Whether the command has been sent SIGTERM.
     is_terminating: bool,
 }
 
 impl Job {
-    /// Begins the job of an event by reading it.
+    /// Creates the job for an announcement and starts reading its description from the store.
     pub(super) fn begin(id: RunId, Announcement { path, kind }: Announcement, context: &mut JobContext<'_>) -> Self {
         let mut job = Self {
             id,
@@ -162,7 +165,7 @@ impl Job {
             watch: Watch::Off,
             process: ProcessState::NotStarted,
             timing: process::Timing::default(),
-            obstacle: String::new(),
+            unhealthy_reason: String::new(),
             report: None,
             waiting: None,
             output_sender: None,
@@ -193,7 +196,7 @@ impl Job {
         [work, watch, self.kill_at, self.process_deadline()].into_iter().flatten().min()
     }
 
-    /// Does everything whose time has come.
+    /// Handles the job's expired timeouts.
     pub(super) fn handle_timeout(&mut self, context: &mut JobContext<'_>) {
         let now = context.now;
         if self.kill_at.is_some_and(|at| at <= now) {
@@ -217,7 +220,7 @@ impl Job {
         self.continue_output(context);
     }
 
-    /// Takes the reply to the request that the next step depends on.
+    /// Handles the reply to the job's `Work` request.
     pub(super) fn handle_reply(&mut self, reply: Reply, context: &mut JobContext<'_>) {
         let PendingWork::InFlight(request) = std::mem::replace(&mut self.work, PendingWork::Idle) else { return };
         match std::mem::replace(&mut self.stage, JobStage::Done) {
@@ -250,7 +253,7 @@ impl Job {
         }
     }
 
-    /// Decodes the job, and checks that it is the one that the event announced.
+    /// Decodes the job and checks that it matches the announcement.
     fn accept_job(&mut self, value: &[u8]) -> Result<Spec, layout::Malformed> {
         let (spec, extensions) = Spec::decode_with_extensions(value)?;
         self.kind.verify(value, &spec.order)?;
@@ -290,10 +293,10 @@ impl Job {
         }
     }
 
-    /// Takes the next step after a successful write.
+    /// Advances the job after a successful write.
     fn advance(&mut self, context: &mut JobContext<'_>) {
         match std::mem::replace(&mut self.stage, JobStage::Done) {
-            JobStage::Acknowledging(spec) => self.await_turn(spec, context),
+            JobStage::Acknowledging(spec) => self.enqueue_command(spec, context),
             JobStage::Running => {
                 self.stage = JobStage::Running;
                 if let Some(output_sender) = &mut self.output_sender {
@@ -308,18 +311,18 @@ impl Job {
         }
     }
 
-    /// Returns whether the command runs.
+    /// Returns whether the command is running.
     pub(super) fn is_running(&self) -> bool {
         self.process == ProcessState::Running
     }
 
-    /// Returns whether the command waits for its turn.
+    /// Returns whether the command is queued.
     pub(super) const fn is_waiting(&self) -> bool {
         self.waiting.is_some() && matches!(self.process, ProcessState::NotStarted)
     }
 
-    /// Holds the command ready, and begins to tell the coordinator that this agent is there.
-    fn await_turn(&mut self, spec: Spec, context: &mut JobContext<'_>) {
+    /// Queues the command, and starts the heartbeats and the watch on the acknowledgement key.
+    fn enqueue_command(&mut self, spec: Spec, context: &mut JobContext<'_>) {
         let Spec { order, wait, inbox } = spec;
         let inbox = inbox.map(|inbox| {
             let node = context.node.to_owned();
@@ -334,7 +337,7 @@ impl Job {
         self.watch_ack(Index(0), context);
     }
 
-    /// Ends the job, as the servers refuse writes with its session.
+    /// Ends the job because the servers rejected a write that used the job's session.
     fn handle_refused_write(&mut self, context: &mut JobContext<'_>) {
         if let JobStage::Acknowledging(_) = self.stage {
             context.notify(JobEvent::TooLate { place: self.path.clone() });
@@ -343,7 +346,8 @@ impl Job {
         self.abandon(Loss::SessionEnded, context);
     }
 
-    /// Repeats a write whose fate is unknown, or gives up the job if writes have failed for too long.
+    /// Schedules a retry after a write has failed with an unknown outcome. Abandons the job instead if writes have been
+    /// failing for too long.
     fn retry_later(&mut self, request: kv::Request, error: Error, context: &mut JobContext<'_>) {
         let (since, pause) = self.failing.unwrap_or((context.now, MIN_RETRY_INTERVAL));
         if context.now.since(since) >= UNREACHABLE_TIMEOUT {
@@ -353,7 +357,8 @@ impl Job {
         self.work = PendingWork::RetryAt(request, context.now + pause);
     }
 
-    /// Sends the output that is due, unless a write is open, and the exit code after all output.
+    /// Sends any output that is due, and writes the exit code once all output is sent. Does nothing while a write is
+    /// pending.
     fn continue_output(&mut self, context: &mut JobContext<'_>) {
         let ended = self.has_ended();
         while let (JobStage::Running, PendingWork::Idle) = (&self.stage, &self.work)
@@ -392,7 +397,7 @@ impl Job {
         matches!(self.process, ProcessState::Ended(_))
     }
 
-    /// Takes an acknowledgement from the agent that collects the output.
+    /// Handles an acknowledgement from the agent that collects the output.
     pub(super) fn handle_acknowledgement(&mut self, ack: &OutputAck, context: &mut JobContext<'_>) {
         if let Some(output_sender) = &mut self.output_sender {
             output_sender.handle_ack(context.now, ack);
@@ -400,7 +405,7 @@ impl Job {
         self.continue_output(context);
     }
 
-    /// Takes output or the end of the command.
+    /// Handles the output or exit of the command.
     pub(super) fn handle_child(&mut self, event: child::Event, context: &mut JobContext<'_>) {
         match event {
             child::Event::Wrote(bytes) => self.handle_output(&bytes, context),
@@ -426,8 +431,8 @@ impl Job {
         }
     }
 
-    /// Reads the acknowledgement, blocking until it is newer than `index`, to see whether it still exists and the
-    /// session still holds it.
+    /// Sends a query that blocks until the acknowledgement key changes after `index`. The reply shows whether the key
+    /// still exists and is still locked by the session.
     fn watch_ack(&mut self, index: Index, context: &mut JobContext<'_>) {
         self.watch = Watch::InFlight;
         let wait = (index > Index(0)).then_some(WATCH_WAIT);
@@ -439,7 +444,7 @@ impl Job {
         });
     }
 
-    /// Takes the reply to a read of the acknowledgement.
+    /// Handles the reply to a query on the acknowledgement key.
     pub(super) fn handle_watch_reply(&mut self, reply: Reply, context: &mut JobContext<'_>) {
         if self.watch != Watch::InFlight {
             return;
@@ -460,8 +465,8 @@ impl Job {
         };
     }
 
-    /// Terminates the command, as the agent is leaving. Output and exit code are still written as long as there is
-    /// time.
+    /// Terminates the command because the agent is leaving. The output and the exit code are still written if time
+    /// allows.
     pub(super) fn stop(&mut self, context: &mut JobContext<'_>) {
         match self.stage {
             JobStage::Reading { .. } | JobStage::CheckingAck(_) | JobStage::Acknowledging(_) => {
@@ -484,7 +489,7 @@ impl Job {
         }
     }
 
-    /// Gives up the job: nobody waits for it any more, or no server can be reached.
+    /// Abandons the job, drops its unsent output, and terminates its command.
     fn abandon(&mut self, why: Loss, context: &mut JobContext<'_>) {
         context.notify(JobEvent::Lost { place: self.path.clone(), why });
         if let Some(output_sender) = &mut self.output_sender {
@@ -494,7 +499,8 @@ impl Job {
             return self.finish(context);
         }
         self.stage = JobStage::Terminating;
-        // The command may still write before it ends. Nobody reads that, and it must not wait for a reader.
+        // The command may write more before it exits. Discard that output so that the command does not block on a full
+        // pipe.
         context.child(child::Action::Discard { id: self.id });
         self.terminate(context);
         self.cancel_requests(context);
@@ -507,7 +513,7 @@ impl Job {
         self.cancel_requests(context);
     }
 
-    /// Gives up all open requests.
+    /// Cancels all pending requests.
     fn cancel_requests(&mut self, context: &mut JobContext<'_>) {
         let mut cancel = |kind| context.outputs.push_back(RunnerOutput::Cancel(PendingRequest { run: self.id, kind }));
         if let PendingWork::InFlight(_) = self.work {

@@ -1,21 +1,22 @@
-//! Decides what an agent starts for a job: the program, its environment and its timeout.
+//! Resolves a job's command into a program, an environment and a timeout.
 
 use super::layout::{CommandSpec, JobPath};
 use crate::api::exec::Commands;
 use crate::time::Duration;
 
-/// A command that the agent allows.
+/// A command that has been resolved and checked against the agent's configuration.
 #[derive(Debug)]
 pub(super) struct Launch {
     /// The command, which is never [`CommandSpec::Named`].
     pub(super) order: CommandSpec,
     pub(super) env: Vec<(String, String)>,
-    /// The timeout of a named command's definition.
+    /// The timeout from the definition of a named command.
     pub(super) timeout: Option<Duration>,
 }
 
 impl Launch {
-    /// Resolves the command of a job. Fails with the reason for the caller if the configuration does not allow the command.
+    /// Resolves a job's command. If the configuration does not allow the command, returns an error message for the user
+    /// who submitted the job.
     pub(super) fn of(order: CommandSpec, commands: &Commands, node: &str, path: &JobPath) -> Result<Self, String> {
         let mut env = vec![
             ("LICTOR_NODE_NAME".to_owned(), node.to_owned()),

@@ -1,14 +1,15 @@
-//! Keys and values of remote execution, which the coordinator and the agents share with Consul's.
+//! The keys and values that the coordinator and the agents use for remote execution. The format is compatible with
+//! Consul.
 //!
 //! | key | value |
 //! |---|---|
 //! | `<prefix>/<session>/job` | the job, as JSON ([`Spec`]) |
-//! | `<prefix>/<session>/<node>/ack` | empty: the node has read the job and is about to run it |
-//! | `<prefix>/<session>/<node>/out/00000` … | output, up to [`CHUNK_BYTES`] in each key, numbered in five hexadecimal digits; an empty value is a heartbeat |
+//! | `<prefix>/<session>/<node>/ack` | empty; signals that the node has read the job and is about to run it |
+//! | `<prefix>/<session>/<node>/out/00000` … | output, up to [`CHUNK_BYTES`] per key, numbered with five hexadecimal digits; an empty value is a heartbeat |
 //! | `<prefix>/<session>/<node>/exit` | the exit code, as a decimal number ([`encode_exit`]); details may follow (`report.rs`) |
 //!
-//! A user event named [`EVENT`] announces the job to the agents; its payload is JSON (`ExecEvent`). Nothing that others
-//! wrote is trusted: whatever is not exactly of this form is refused.
+//! A user event named [`EVENT`] announces the job to the agents. Its payload is JSON (`ExecEvent`). Data written by
+//! other agents is untrusted, so the parsers reject anything that does not match this format exactly.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,42 +27,43 @@ use crate::api::kv::Key;
 use crate::id::{PeerId, SessionId};
 use crate::time::Duration;
 
-/// Name of the user events that announce jobs.
+/// The name of the user events that announce jobs.
 pub const EVENT: &str = "_rexec";
 
-/// Prefix of a job's keys, unless the coordinator names another one.
+/// The prefix of a job's keys, unless the coordinator specifies another one.
 pub const DEFAULT_PREFIX: &str = "_rexec";
 
-/// Limit of output in one key.
+/// The maximum number of output bytes in one key.
 pub const CHUNK_BYTES: usize = 4096;
 
-/// Exit code of a command that could not be started, or that the agent lost track of.
+/// The exit code for a command that the agent could not start or has lost track of.
 pub const NOT_RUN: i32 = 255;
 
-/// Exit code of a command that a signal killed.
+/// The exit code of a command that was killed by a signal.
 pub const KILLED: i32 = -1;
 
-/// Exit code of a command that the agent ended at its timeout, as in `timeout(1)`.
+/// The exit code for a command that the agent terminated at its timeout. `timeout(1)` uses the same code.
 pub const TIMED_OUT: i32 = 124;
 
-/// Exit code of a command that succeeded, but whose service did not become healthy.
+/// The exit code for a failed health gate: the command succeeded, but its service did not become healthy.
 pub const UNHEALTHY: i32 = 125;
 
-/// Limits for an event's payload, a job and an exit code. Stores and pools of others may have other limits.
+/// Size limits for an event payload, a job and an exit code. The parsers enforce them because the store and the gossip
+/// pool may have different limits.
 pub(super) const MAX_EVENT_BYTES: usize = 4 << 10;
 const MAX_SPEC_BYTES: usize = 1 << 20;
 const MAX_EXIT_BYTES: usize = 16;
 
-/// The reason why a value is refused.
+/// The reason why a value is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    /// The value is longer than any that is meant in earnest.
+    /// The value exceeds the size limit.
     #[error("a value of {bytes} bytes exceeds the size limit")]
     TooLong {
-        /// Size of the value.
+        /// The size of the value in bytes.
         bytes: usize,
     },
-    /// The value is no JSON, or has other fields than expected.
+    /// The value is not valid JSON or does not have the expected fields.
     #[error("{0}")]
     Json(String),
     /// The session's ID is invalid.
@@ -70,28 +72,31 @@ pub enum Malformed {
     /// The script is not valid base64.
     #[error("the script is not valid base64")]
     Script,
-    /// The job names no command.
+    /// The job does not specify a command.
     #[error("the command is missing")]
     NoCommand,
-    /// The exit code is no number, or out of range.
-    #[error("not a number")]
+    /// The exit code is not a number or is out of range.
+    #[error("the exit code is not a valid number")]
     Number,
-    /// The job and its event do not belong together.
-    #[error("the event does not authorize this job: only an unaltered job with its own event may run a named command")]
+    /// The job does not match the event that announced it.
+    #[error(
+        "the event does not authorize this job: to run a named command, the job must be unmodified and match the \
+         event that announced it"
+    )]
     NotAuthorized,
 }
 
-/// Common path of one job's keys: the prefix and the session.
+/// The common path of a job's keys. It consists of the prefix and the session ID.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct JobPath {
-    /// Without redundant slashes.
+    /// The key prefix, with redundant slashes removed.
     prefix: String,
     session: SessionId,
 }
 
 impl JobPath {
-    /// Creates the path of a session's job below a prefix. As in Consul, the prefix is brought into Go's shortest form
-    /// (`path.Clean`): slashes at its end do not count. It may be empty.
+    /// Creates a job's path from `prefix` and the job's session. The prefix may be empty. As in Consul, the prefix is
+    /// normalized like Go's `path.Clean`, so trailing slashes are ignored.
     #[must_use]
     pub fn new(prefix: &str, session: SessionId) -> Self {
         Self { prefix: clean(prefix), session }
@@ -107,12 +112,12 @@ impl JobPath {
         &self.prefix
     }
 
-    /// Returns whether the keys are below the prefix that is reserved for named commands.
+    /// Returns whether the keys are under the prefix reserved for named commands.
     pub(super) fn is_named(&self) -> bool {
         self.root().starts_with(NAMED_KEY_PREFIX)
     }
 
-    /// Returns the common prefix of all keys, with a slash at its end.
+    /// Returns the common prefix of the job's keys, including a trailing slash.
     #[must_use]
     pub fn root(&self) -> String {
         match self.prefix.as_str() {
@@ -134,7 +139,7 @@ impl JobPath {
         format!("{}{node}/ack", self.root()).into()
     }
 
-    /// Returns the key of a piece of a node's output. Numbers begin at 0.
+    /// Returns the key of one chunk of a node's output. Chunks are numbered from 0.
     #[must_use]
     pub fn output(&self, node: &str, number: u32) -> Key {
         format!("{}{node}/out/{number:05x}", self.root()).into()
@@ -175,7 +180,7 @@ impl JobPath {
     /// Parses the payload of an event. Returns the path of the job that it announces.
     ///
     /// # Errors
-    /// If the payload is invalid or names no session.
+    /// Fails if the payload is invalid or does not contain a valid session ID.
     pub fn parse_event(payload: &[u8]) -> Result<Self, Malformed> {
         let event: ExecEvent = from_json(payload, MAX_EVENT_BYTES)?;
         Ok(Self::new(&event.prefix, parse_session(event.session)?))
@@ -193,27 +198,27 @@ impl fmt::Display for JobPath {
 pub enum JobKey<'a> {
     /// The job itself.
     Job,
-    /// A node's acknowledgement: it has read the job.
+    /// A node's acknowledgement that it has read the job.
     Ack {
-        /// Name of the node.
+        /// The name of the node.
         node: &'a str,
     },
-    /// A piece of a node's output.
+    /// A chunk of a node's output.
     Output {
-        /// Name of the node.
+        /// The name of the node.
         node: &'a str,
-        /// Number of the piece, from 0.
+        /// The sequence number of the chunk, starting at 0.
         number: u32,
     },
     /// A node's exit code.
     Exit {
-        /// Name of the node.
+        /// The name of the node.
         node: &'a str,
     },
 }
 
 impl<'a> JobKey<'a> {
-    /// Returns the name of the node; `None` for the job itself.
+    /// Returns the name of the node, or `None` for the job's own key.
     #[must_use]
     pub const fn node(&self) -> Option<&'a str> {
         match self {
@@ -223,7 +228,7 @@ impl<'a> JobKey<'a> {
     }
 }
 
-/// Payload of the event that announces a job.
+/// The payload of the event that announces a job.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct ExecEvent {
@@ -232,16 +237,16 @@ struct ExecEvent {
     session: String,
 }
 
-/// The value of a job's key: what to run, and how to report on it.
+/// The description of a job, which is stored in the job's key. It specifies the command and how to report the output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Spec {
     /// The command.
     pub order: CommandSpec,
-    /// Longest silence of a running command (`-wait`): an agent that has had no output for so long sends a heartbeat.
-    /// Values of others are limited to between zero and about 292 years.
+    /// The heartbeat interval (`-wait`). An agent sends a heartbeat when the command has written no output for this
+    /// long. Decoded values are clamped to between zero and about 292 years.
     pub wait: Duration,
-    /// The agent that collects the output on the direct stream, after the first part of it. Consul's agents ignore this
-    /// field.
+    /// The inbox that receives output over the direct stream. The first part of the output still goes through the
+    /// store. Consul agents ignore this field.
     pub inbox: Option<Inbox>,
 }
 
@@ -250,15 +255,15 @@ pub struct Spec {
 pub enum CommandSpec {
     /// A command line for the shell.
     Command(String),
-    /// A program and its arguments; contains at least the program.
+    /// A program and its arguments. The list is never empty.
     Program(Vec<String>),
-    /// Content of an executable file, never empty. Without a `#!` line it is a shell script.
+    /// The contents of an executable file, never empty. A file without a `#!` line is run as a shell script.
     Script(Bytes),
-    /// A command that the configuration of each agent defines.
+    /// A command that is defined in each agent's configuration.
     Named {
         /// The name of the command.
         name: String,
-        /// The values of its parameters.
+        /// The values of the command's parameters.
         params: BTreeMap<String, String>,
     },
 }
@@ -266,22 +271,23 @@ pub enum CommandSpec {
 /// The fields of a job that Consul and Lictor 0.2.0 ignore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Extensions {
-    /// Whether the coordinator reads details after the exit code.
+    /// Whether the coordinator understands result details. An agent writes these details after the exit code.
     pub(super) details: bool,
-    /// The longest time for which the command may run.
+    /// The maximum time for which the command may run.
     pub(super) timeout: Option<Duration>,
     pub(super) health: Option<HealthGate>,
 }
 
-/// A service that must be healthy after the command, before the node reports success.
+/// A health requirement for a job: a service must become healthy after the command has ended. The node reports success
+/// only if the requirement is met.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct HealthGate {
     pub(super) service: String,
-    /// The longest wait, from the end of the command.
+    /// The maximum time to wait, measured from the end of the command.
     pub(super) limit: Duration,
 }
 
-/// JSON form of a job. Empty fields are left out.
+/// The JSON form of a job. Empty fields are omitted.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct SpecJson {
@@ -289,34 +295,34 @@ struct SpecJson {
     command: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     args: Option<Vec<String>>,
-    /// In base64.
+    /// The script, encoded in base64.
     #[serde(skip_serializing_if = "Option::is_none")]
     script: Option<String>,
-    /// In nanoseconds.
+    /// The heartbeat interval in nanoseconds.
     wait: i64,
-    /// An [`InboxJson`]. Any other value is ignored, as Consul's agents ignore all of them.
+    /// An [`InboxJson`]. Any other value is ignored, because Consul agents ignore this field entirely.
     #[serde(skip_serializing_if = "Option::is_none")]
     inbox: Option<serde_json::Value>,
-    /// The name of a named command.
+    /// The name of the command, if the job runs a named command.
     #[serde(skip_serializing_if = "Option::is_none")]
     name: Option<String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     params: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     details: bool,
-    /// In nanoseconds.
+    /// The command's timeout in nanoseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     timeout: Option<i64>,
     /// The service of the health gate.
     #[serde(skip_serializing_if = "Option::is_none")]
     wait_healthy: Option<String>,
-    /// In nanoseconds.
+    /// The health gate's timeout in nanoseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     health_timeout: Option<i64>,
 }
 
-/// JSON form of an inbox. The IDs have no dashes, so that whoever searches for the IDs of sessions and events does not
-/// find these.
+/// The JSON form of an inbox. The IDs are written without dashes so that a search for session or event IDs does not
+/// match them.
 #[derive(Debug, Serialize, Deserialize)]
 struct InboxJson {
     #[serde(rename = "ID", with = "uuid::serde::simple")]
@@ -328,13 +334,13 @@ struct InboxJson {
 }
 
 impl Spec {
-    /// Returns the value of the job's key.
+    /// Encodes the job as the value of its key.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         self.encode_with(Extensions::default())
     }
 
-    /// Returns the value of the key of a job with extensions.
+    /// Encodes the job and its extensions as the value of the job's key.
     pub(super) fn encode_with(&self, Extensions { details, timeout, health }: Extensions) -> Bytes {
         let nanos = |time: Duration| i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
         let (wait, timeout) = (nanos(self.wait), timeout.map(nanos));
@@ -351,11 +357,11 @@ impl Spec {
         serde_json::to_vec(&form).expect("strings and numbers can be encoded as JSON").into()
     }
 
-    /// Parses the value of a job's key. The order of precedence is: named command, script, program with arguments, command
-    /// line.
+    /// Parses the value of a job's key. If the value specifies several kinds of command, the first kind in this list
+    /// wins: named command, script, program with arguments, command line.
     ///
     /// # Errors
-    /// If the value is invalid or names no command.
+    /// Fails if the value is invalid or does not specify a command.
     pub fn decode(value: &[u8]) -> Result<Self, Malformed> {
         Self::decode_with_extensions(value).map(|(spec, _)| spec)
     }
@@ -385,16 +391,16 @@ impl Spec {
     }
 }
 
-/// Returns the value of an exit code's key.
+/// Encodes an exit code as the value of an `exit` key.
 #[must_use]
 pub fn encode_exit(code: i32) -> Bytes {
     code.to_string().into()
 }
 
-/// Parses the value of an exit code's key. Details after the first line are ignored.
+/// Parses the value of an `exit` key. Details after the first line are ignored.
 ///
 /// # Errors
-/// If the value is no decimal number of 32 bits.
+/// Fails if the value is not a 32-bit decimal integer.
 pub fn decode_exit(value: &[u8]) -> Result<i32, Malformed> {
     let value = value.split(|byte| *byte == b'\n').next().unwrap_or_default();
     if value.len() > MAX_EXIT_BYTES {
@@ -403,13 +409,13 @@ pub fn decode_exit(value: &[u8]) -> Result<i32, Malformed> {
     std::str::from_utf8(value).ok().and_then(|text| text.parse().ok()).ok_or(Malformed::Number)
 }
 
-/// Parses a piece's number: five hexadecimal digits, or more if it needs more.
+/// Parses a chunk's sequence number, which is lowercase hexadecimal and zero-padded to five digits.
 fn parse_number(text: &str) -> Option<u32> {
     let number = u32::from_str_radix(text, 16).ok()?;
     (format!("{number:05x}") == text).then_some(number)
 }
 
-/// Parses a session ID in the one spelling that the job's keys have.
+/// Parses a session ID. Accepts only the canonical form, which is used in the job's keys.
 pub(super) fn parse_session(text: String) -> Result<SessionId, Malformed> {
     let session = SessionId::parse(&text).filter(|id| id.to_string() == text);
     session.ok_or(Malformed::Session(text))
@@ -422,7 +428,7 @@ pub(super) fn from_json<T: serde::de::DeserializeOwned>(bytes: &[u8], limit: usi
     serde_json::from_slice(bytes).map_err(|error| Malformed::Json(error.to_string()))
 }
 
-/// Returns the shortest equivalent path, as `path.Clean` of Go does, but an empty one for an empty one.
+/// Returns the shortest equivalent path, like Go's `path.Clean`, except that an empty path stays empty.
 fn clean(path: &str) -> String {
     let rooted = path.starts_with('/');
     let mut parts: Vec<&str> = Vec::new();
@@ -455,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_consuls() {
+    fn keys_match_consul() {
         let path = path("_rexec");
         assert_eq!(text(&path.job()), format!("_rexec/{SESSION}/job"));
         assert_eq!(text(&path.ack("foobar")), format!("_rexec/{SESSION}/foobar/ack"));
@@ -506,7 +512,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_consuls() {
+    fn events_match_consul() {
         let payload = format!(r#"{{"Prefix":"_rexec","Session":"{SESSION}"}}"#);
         assert_eq!(text(&path("_rexec/").event_payload()), payload);
         assert_eq!(JobPath::parse_event(payload.as_bytes()), Ok(path("_rexec")));
@@ -524,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_are_consuls() {
+    fn jobs_match_consul() {
         let second = Duration::from_secs(1);
         for (order, json) in [
             (CommandSpec::Command("exit 9".to_owned()), r#"{"Command":"exit 9","Wait":1000000000}"#),
@@ -550,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn job_may_name_an_inbox() {
+    fn job_may_specify_an_inbox() {
         let inbox =
             Inbox { id: Uuid::from_u128(1), peer: PeerId::numbered(2), address: "127.0.0.1:8300".parse().unwrap() };
         let spec = Spec { order: CommandSpec::Command("x".to_owned()), wait: Duration::ZERO, inbox: Some(inbox) };
@@ -566,7 +572,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_jobs_are_refused() {
+    fn invalid_jobs_are_rejected() {
         for bad in [
             "",
             "null",

@@ -1,26 +1,28 @@
-//! Remote execution: runs a command on many agents and brings its output back.
+//! Remote execution: runs a command on many agents and collects its output.
 //!
-//! Everything goes through the key-value store, below `<prefix>/<session>/`. Every key is locked with that session,
-//! whose behaviour is `delete`: when the session ends, all keys go with it. The *coordinator* writes the job there and
-//! fires an event that names it. Each agent that the event matches acknowledges the job, runs the command, and writes
-//! its output and exit code. Keys and values are Consul's, so either end may be an agent of Consul.
+//! A job's data is kept in the key-value store, under `<prefix>/<session>/`. Every key is locked by that session. The
+//! session's behaviour is `delete`, so all keys are deleted when the session ends. The *coordinator* writes the job to
+//! the store and fires an event that announces it. Each agent that matches the event acknowledges the job, runs the
+//! command, and writes the output and the exit code. The keys and values use Consul's format, so either side may be a
+//! Consul agent.
 //!
 //! | file | subject |
 //! |---|---|
-//! | `layout.rs` | keys and values, which both ends know |
+//! | `layout.rs` | the keys and values that both sides use |
 //! | `announcement.rs` | the events that announce plain, extended and named jobs |
 //! | `report.rs` | the details that follow an exit code |
-//! | `launch.rs` | the program and the environment of a job, if the agent allows the job |
+//! | `launch.rs` | checks that the agent allows a job, and builds its program and environment |
 //! | `job.rs` | one job on this agent, from the event to the exit code |
-//! | `output_sender.rs` | sends the output: through the store, or over the direct stream |
-//! | `chunk.rs`, `rate_limiter.rs` | cuts the output into pieces, and limits their rate |
+//! | `output_sender.rs` | sends the output through the store or over the direct stream |
+//! | `chunk.rs`, `rate_limiter.rs` | split the output into chunks and limit their rate |
 //! | `stream.rs` | the sending end of the direct stream |
 //! | `collector.rs` | the receiving end of the direct stream |
-//! | `child.rs` | commands, as the agent's owner runs them |
+//! | `child.rs` | the interface through which the driver runs commands |
 //! | `event.rs` | events for operators |
 //! | [`coordinator`] | the coordinator of a job |
 //!
-//! [`Runner`] is the agent's side: a state machine without I/O that knows nothing of the agent around it.
+//! [`Runner`] runs the jobs on each agent. It is a state machine that does no I/O and does not depend on the rest of
+//! the agent.
 //!
 //! | input | method |
 //! |---|---|
@@ -31,8 +33,8 @@
 //! | the health of local services | `Runner::observe_health` |
 //! | time | [`Runner::handle_timeout`] |
 //!
-//! [`Runner::poll_output`] returns what the machine wants done. [`Collector`](collector::Collector) is a second machine
-//! beside it.
+//! [`Runner::poll_output`] returns the actions for the agent to perform. [`Collector`](collector::Collector) is a
+//! separate state machine that runs alongside the runner.
 
 mod announcement;
 pub mod child;
@@ -64,85 +66,86 @@ use crate::time::Instant;
 use job::{Job, JobContext};
 use layout::{Announcement, JobPath};
 
-/// Number of recent jobs that the agent recognizes. It runs none of them twice, whoever fires their events again.
+/// The number of recent jobs that the agent remembers. A remembered job does not run twice, even if its event is fired
+/// again.
 const MAX_SEEN_JOBS: usize = 256;
 
-/// Number of jobs that may wait for their turn. Further ones are not acknowledged.
+/// The maximum number of queued jobs. Jobs beyond this limit are not acknowledged.
 const MAX_WAITING_JOBS: usize = 256;
 
-/// An action that the runner asks of the agent around it.
+/// An action that the runner asks the agent to perform.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RunnerOutput {
     /// Sends a request to the cluster. The reply goes to [`Runner::handle_answer`].
     Request {
-        /// Identifies the reply. No two open requests have the same ID.
+        /// The ID that matches the reply to this request. No two open requests have the same ID.
         id: PendingRequest,
         /// The request.
         request: kv::Request,
     },
-    /// Gives up a request: its reply is not needed any more. It may take effect all the same.
+    /// Cancels a request whose reply is no longer needed. The request may still take effect.
     Cancel(PendingRequest),
-    /// Sends a message to the agent that collects a job's output. The message may get lost. The agent's acknowledgement
+    /// Sends a message to the agent that collects a job's output. The message may be lost. That agent's acknowledgement
     /// goes to [`Runner::handle_acknowledgement`].
     Send {
         /// The receiving agent.
         peer: PeerId,
-        /// Address of that agent.
+        /// The address of the receiving agent.
         address: SocketAddr,
         /// The message.
         message: rpc::ExecMessage,
     },
-    /// Starts or controls a command. What becomes of it goes to [`Runner::handle_child`].
+    /// Starts or controls a command. The command's output and exit go to [`Runner::handle_child`].
     Child(child::Action),
     /// Reports an event to the operator.
     Event(JobEvent),
 }
 
-/// Identity of an open request. A job has at most one of each kind.
+/// The ID of a pending request. A job has at most one pending request of each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PendingRequest {
     /// The job that made the request.
     pub run: RunId,
-    /// Purpose of the request.
+    /// The purpose of the request.
     pub kind: RequestKind,
 }
 
-/// Purpose of a job's request.
+/// The purpose of a job's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
-    /// The next step of the job: a read, or a write that the job waits for.
+    /// A read or write that must complete before the job can take its next step.
     Work,
-    /// A blocking read of the acknowledgement, which shows when the session ends.
+    /// A blocking query on the job's acknowledgement key. The query detects the end of the session.
     Watch,
 }
 
 /// The health of a local service, for a job with a health gate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ServiceHealth {
-    /// All checks have passed recently enough.
+    /// All of the service's checks have passed, and their results are recent enough to count.
     Healthy,
-    /// A check has not passed yet, as the text explains.
+    /// A check has not passed yet. The string gives the details.
     Pending(String),
-    /// The service or its checks are missing, as the text explains.
+    /// The service or its checks are missing. The string gives the details.
     Unobservable(String),
 }
 
-/// All jobs on this agent.
+/// The state machine that runs all remote execution jobs on this agent.
 #[derive(Debug)]
 pub struct Runner {
     options: config::Exec,
     node: String,
     last_run: RunId,
     jobs: BTreeMap<RunId, Job>,
-    /// Recent jobs, the latest last.
+    /// The recently accepted jobs, oldest first.
     seen: VecDeque<JobPath>,
-    /// Whether the agent is leaving. It then accepts no jobs.
+    /// Whether the agent is leaving the cluster. A leaving agent accepts no jobs.
     stopping: bool,
     outputs: VecDeque<RunnerOutput>,
 }
 
 impl Runner {
-    /// Creates a runner without jobs for the node of this name.
+    /// Creates a runner with no jobs. `node` is this agent's node name.
     #[must_use]
     pub fn new(options: config::Exec, node: &str) -> Self {
         Self {
@@ -156,13 +159,13 @@ impl Runner {
         }
     }
 
-    /// Returns the number of jobs, those that wait for their turn included.
+    /// Returns the number of jobs, including queued jobs.
     #[must_use]
     pub fn len(&self) -> usize {
         self.jobs.len()
     }
 
-    /// Returns whether there is no job.
+    /// Returns whether there are no jobs.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.jobs.is_empty()
@@ -173,13 +176,13 @@ impl Runner {
         self.options.commands = commands;
     }
 
-    /// Begins the job that a `_rexec` event names in its payload. See [`handle_announcement`](Self::handle_announcement).
+    /// Starts a job from the payload of a `_rexec` event. See [`handle_announcement`](Self::handle_announcement).
     pub fn handle_event(&mut self, now: Instant, payload: &[u8]) {
         self.handle_announcement(now, layout::EVENT, payload);
     }
 
-    /// Begins the job that a user event announces. The caller passes each event once, and only those whose filters match
-    /// this agent.
+    /// Starts the job that a user event announces. The caller must pass each event only once, and only if the event's
+    /// filters match this agent.
     pub fn handle_announcement(&mut self, now: Instant, name: &str, payload: &[u8]) {
         match self.check_event(name, payload) {
             Ok(announcement) => {
@@ -197,7 +200,7 @@ impl Runner {
         }
     }
 
-    /// Checks whether this agent accepts the job of an event.
+    /// Parses an announcement and checks whether this agent accepts the job.
     fn check_event(&self, name: &str, payload: &[u8]) -> Result<Announcement, JobEvent> {
         if !self.options.enabled || self.stopping {
             return Err(JobEvent::Disabled);
@@ -214,8 +217,8 @@ impl Runner {
         Ok(Announcement { path, kind })
     }
 
-    /// Shows each job with a health gate the health of its service. `health_of` takes the name of the service, and the time
-    /// after which check results count.
+    /// Passes the current service health to each job that is waiting at a health gate. `health_of` takes the service
+    /// name and a start time, and must count only check results from after that time.
     pub(crate) fn observe_health(&mut self, now: Instant, health_of: impl Fn(&str, Instant) -> ServiceHealth) {
         let awaited = self.jobs.iter().filter_map(|(id, job)| Some((*id, job.awaited_service()?)));
         let observed: Vec<_> = awaited.map(|(id, (service, since))| (id, health_of(service, since))).collect();
@@ -224,7 +227,7 @@ impl Runner {
         }
     }
 
-    /// Takes the reply to a [`RunnerOutput::Request`].
+    /// Handles the reply to a [`RunnerOutput::Request`].
     pub fn handle_answer(&mut self, now: Instant, pending: PendingRequest, reply: Reply) {
         self.with_job(now, pending.run, |job, context| match pending.kind {
             RequestKind::Work => job.handle_reply(reply, context),
@@ -232,17 +235,17 @@ impl Runner {
         });
     }
 
-    /// Takes output or the end of a command. Ignores commands whose job is over.
+    /// Handles the output or exit of a command. Does nothing if the command's job has ended.
     pub fn handle_child(&mut self, now: Instant, id: RunId, event: child::Event) {
         self.with_job(now, id, |job, context| job.handle_child(event, context));
     }
 
-    /// Takes an acknowledgement from the agent that collects a job's output. Ignores those for jobs that are over.
+    /// Handles an acknowledgement from the agent that collects a job's output. Does nothing if the job has ended.
     pub fn handle_acknowledgement(&mut self, now: Instant, ack: &rpc::OutputAck) {
         self.with_job(now, ack.run, |job, context| job.handle_acknowledgement(ack, context));
     }
 
-    /// Terminates all commands, as the agent is leaving, and accepts no more jobs.
+    /// Terminates all commands and stops accepting jobs. Called when the agent is leaving the cluster.
     pub fn stop(&mut self, now: Instant) {
         if std::mem::replace(&mut self.stopping, true) {
             return;
@@ -253,8 +256,11 @@ impl Runner {
         }
     }
 
-    /// Does everything whose time has come.
+    /// Handles the expired timeouts of all jobs.
     pub fn handle_timeout(&mut self, now: Instant) {
+        if self.jobs.is_empty() {
+            return;
+        }
         let due: Vec<RunId> =
             self.jobs.iter().filter(|(_, job)| job.due().is_some_and(|due| due <= now)).map(|(id, _)| *id).collect();
         for id in due {
@@ -283,7 +289,7 @@ impl Runner {
         self.start_waiting(now);
     }
 
-    /// Starts the commands that wait for their turn, the oldest first, as long as more may run.
+    /// Starts queued commands, oldest first, up to the limit on concurrent jobs.
     fn start_waiting(&mut self, now: Instant) {
         let running = self.jobs.values().filter(|job| job.is_running()).count();
         let free = self.options.jobs.saturating_sub(running);

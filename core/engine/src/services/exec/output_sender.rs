@@ -1,14 +1,16 @@
-//! Sends a command's output out of the agent that runs it, and decides which route each piece takes and when.
+//! Sends a command's output from the agent that runs the command. This module chooses the route and the timing of each
+//! chunk.
 //!
-//! At first, each piece is written into the store, as Consul's agents do, so that any coordinator can read it there. If
-//! the coordinator has an inbox for the job (`collector.rs`), output beyond [`config::Exec::direct_after`] goes there
-//! over the direct stream (`stream.rs`), which spares the servers' log. If the stream fails, the sender falls back to
-//! the store: all pieces that were not acknowledged go there, and everything after them.
+//! Initially each chunk is written to the store, as in Consul, so that any coordinator can read it. If the coordinator
+//! has an inbox for the job (`collector.rs`), the sender switches to the direct stream (`stream.rs`) after
+//! [`config::Exec::direct_after`] bytes. That stream bypasses the raft log. If the stream fails, the sender falls back
+//! to the store for all unacknowledged chunks and all later output.
 //!
-//! Both routes share one sequence of numbers, so a piece that arrives twice is the same piece. After a silence of
-//! `wait`, an empty piece is sent as a heartbeat.
+//! Both routes share one sequence of chunk numbers, so the coordinator can recognize duplicates. If the command writes
+//! no output for the job's `wait` interval, the sender sends an empty chunk as a heartbeat.
 //!
-//! The command may write as much as has been sent, and a little more; then it waits.
+//! The sender applies backpressure: the command blocks once its unsent output exceeds a fixed number of bytes, called
+//! the credit.
 
 use std::collections::VecDeque;
 
@@ -23,60 +25,60 @@ use crate::config;
 use crate::peers::rpc::{ExecMessage, OutputAck, OutputSource};
 use crate::time::{Duration, Instant};
 
-/// Limit of output that waits on this agent for the servers: sixteen pieces, as with Consul.
+/// The maximum amount of output that is buffered for the store: sixteen chunks, as in Consul.
 pub(super) const CREDIT: usize = 16 * layout::CHUNK_BYTES;
 
-/// Limit of output that waits on this agent for the direct stream.
+/// The maximum amount of output that is buffered for the direct stream.
 pub(super) const DIRECT_CREDIT: usize = 256 << 10;
 
-/// Bytes that go into the store as fast as the servers take them. After that, [`config::Exec::output_rate`] applies.
+/// The burst size in bytes. This much output can be written to the store before [`config::Exec::output_rate`] applies.
 const BURST: u64 = 1 << 20;
 
-/// Interval between heartbeats: Consul's default if the job names none, and the bounds for what it names.
+/// The default heartbeat interval (as in Consul), and the bounds for an interval that a job specifies.
 const DEFAULT_WAIT: Duration = Duration::from_secs(2);
 const MIN_WAIT: Duration = Duration::from_millis(100);
 const MAX_WAIT: Duration = Duration::from_secs(24 * 3600);
 
-/// The next piece of output, or messages, to send.
+/// Output that the job must deliver next, either as a write to the store or as a batch of messages.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Delivery {
-    /// A piece with its number to write into the store. [`OutputSender::handle_stored`] confirms it.
+    /// A chunk to write to the store, with its sequence number. [`OutputSender::handle_stored`] confirms the write.
     Store(u32, Bytes),
     /// Messages for the agent that collects the output.
     Send(Inbox, Vec<ExecMessage>),
 }
 
-/// The fate of new output.
+/// The result of pushing new output into the sender.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum PushResult {
-    /// All of it will be sent.
+    /// All of the output will be sent.
     Accepted,
-    /// It exceeds the limit: a notice takes the place of the rest, and further output is dropped.
+    /// The output exceeds the limit. A truncation notice is sent in place of the excess, and further output is dropped.
     Truncated,
-    /// The limit was exceeded before.
+    /// The output was dropped because the limit had already been exceeded.
     Dropped,
 }
 
-/// Sender of one command's output.
+/// The sender of one command's output.
 ///
-/// Invariants: `allowance` counts the bytes that the command has written and that are not sent, plus those that it may
-/// still write; no two pieces have the same number.
+/// Invariants: `allowance` is the command's undelivered output plus its remaining credit, both in bytes. No two chunks
+/// have the same sequence number.
 #[derive(Debug)]
 pub(super) struct OutputSender {
     options: config::Exec,
     output: Chunks,
-    /// Number of the next piece.
+    /// The sequence number of the next chunk.
     next: u32,
-    /// Bytes of output accepted so far.
+    /// The number of output bytes accepted so far.
     written: u64,
     /// Whether the command has written more than the limit.
     is_truncated: bool,
     allowance: usize,
-    /// Longest silence before a heartbeat.
+    /// The heartbeat interval. A heartbeat is sent when the command has written no output for this long.
     wait: Duration,
     heartbeat_at: Instant,
     route: Route,
-    /// Whether the direct stream has failed since [`take_fallback`](Self::take_fallback) was called last.
+    /// Whether the direct stream has failed since the last call to [`take_fallback`](Self::take_fallback).
     fell_back_to_store: bool,
     store_limiter: RateLimiter,
     direct_limiter: RateLimiter,
@@ -84,16 +86,17 @@ pub(super) struct OutputSender {
 
 #[derive(Debug)]
 enum Route {
-    /// Through the store, until it is time for the direct stream to `inbox`, if there is one. `backlog` holds numbered
-    /// pieces that go before all other output; its first one is being written if `in_flight`.
+    /// Output goes through the store. If `inbox` is set, the sender may later switch to the direct stream. `backlog`
+    /// holds numbered chunks, which are written before any other output. `in_flight` is set while the first of these
+    /// chunks is being written.
     Store { inbox: Option<(Inbox, OutputSource)>, in_flight: bool, backlog: VecDeque<NumberedPiece> },
-    /// Over the direct stream.
+    /// Output goes over the direct stream.
     Direct(OutputStream),
 }
 
 impl OutputSender {
-    /// Creates the sender for a command that starts now. If `inbox` is given, the direct stream may go there; the
-    /// [`OutputSource`] identifies the command on it.
+    /// Creates the sender for a command that starts now. If `inbox` is given, the sender may open a direct stream to
+    /// it. The [`OutputSource`] identifies the command on that stream.
     pub(super) fn new(
         now: Instant,
         options: &config::Exec,
@@ -117,7 +120,7 @@ impl OutputSender {
         }
     }
 
-    /// Accepts output of the command, up to the limit.
+    /// Buffers output from the command, up to the output limit.
     pub(super) fn push(&mut self, now: Instant, bytes: &[u8]) -> PushResult {
         if self.is_truncated {
             return PushResult::Dropped;
@@ -135,8 +138,8 @@ impl OutputSender {
         PushResult::Truncated
     }
 
-    /// Returns the next delivery that is due. `ended` says that the command will write no more. Call this until it
-    /// returns `None`, but not while a piece is being written into the store.
+    /// Returns the next delivery that is due. `ended` indicates that the command will write no more output. Call this
+    /// until it returns `None`. Do not call it while a chunk is being written to the store.
     pub(super) fn next_delivery(&mut self, now: Instant, ended: bool) -> Option<Delivery> {
         self.choose_route(now, ended);
         match &mut self.route {
@@ -172,7 +175,7 @@ impl OutputSender {
         }
     }
 
-    /// Ends the direct stream. Its unacknowledged pieces go into the store first.
+    /// Closes the direct stream and queues its unacknowledged chunks for the store, ahead of other output.
     fn fall_back_to_store(&mut self) {
         let store = Route::Store { inbox: None, in_flight: false, backlog: VecDeque::new() };
         if let Route::Direct(stream) = std::mem::replace(&mut self.route, store)
@@ -196,7 +199,7 @@ impl OutputSender {
             return None;
         }
         if backlog.is_empty() {
-            // An empty piece is a heartbeat.
+            // An empty chunk is a heartbeat.
             backlog.push_back((self.next, self.output.take(layout::CHUNK_BYTES)));
             self.next = self.next.saturating_add(1);
         }
@@ -222,7 +225,7 @@ impl OutputSender {
         Some(stream.send(now, number, piece))
     }
 
-    /// Confirms that the piece in flight is in the store.
+    /// Records that the chunk in flight has been written to the store.
     pub(super) fn handle_stored(&mut self, now: Instant) {
         self.heartbeat_at = now + self.wait;
         if let Route::Store { in_flight, backlog, .. } = &mut self.route
@@ -233,7 +236,7 @@ impl OutputSender {
         }
     }
 
-    /// Takes an acknowledgement from the agent that collects the output.
+    /// Handles an acknowledgement from the agent that collects the output.
     pub(super) fn handle_ack(&mut self, now: Instant, ack: &OutputAck) {
         let Route::Direct(stream) = &mut self.route else { return };
         match stream.handle_ack(now, ack) {
@@ -246,7 +249,7 @@ impl OutputSender {
         }
     }
 
-    /// Returns how many more bytes the command may write than it was allowed before.
+    /// Tops up the command's output credit and returns the number of bytes added.
     pub(super) fn grant(&mut self) -> usize {
         let credit = match self.route {
             Route::Store { .. } => CREDIT,
@@ -257,7 +260,7 @@ impl OutputSender {
         more
     }
 
-    /// Returns when [`next_delivery`](Self::next_delivery) will have a result if nothing else happens.
+    /// Returns the time at which to call [`next_delivery`](Self::next_delivery) again if no other input arrives.
     pub(super) fn due(&self, ended: bool) -> Option<Instant> {
         let heartbeat = match &self.route {
             _ if ended && self.output.is_empty() => None,
@@ -274,7 +277,7 @@ impl OutputSender {
         [heartbeat, piece, stream].into_iter().flatten().min()
     }
 
-    /// Returns when the next piece of output is due.
+    /// Returns when the next chunk of output is due.
     fn piece_due(&self, ended: bool) -> Option<Instant> {
         let (full, next_at, backlog) = match &self.route {
             Route::Store { backlog, .. } => (layout::CHUNK_BYTES, self.store_limiter.next_at(), !backlog.is_empty()),
@@ -287,7 +290,7 @@ impl OutputSender {
         Some(if ended { next_at } else { due.max(next_at) })
     }
 
-    /// Returns whether all output has been sent, and acknowledged on the direct stream.
+    /// Returns whether all output has been written to the store or acknowledged on the direct stream.
     pub(super) fn is_empty(&self) -> bool {
         self.output.is_empty()
             && match &self.route {
@@ -296,14 +299,14 @@ impl OutputSender {
             }
     }
 
-    /// Drops all output.
+    /// Drops all unsent output.
     pub(super) fn clear(&mut self) {
         self.output.clear();
         self.route = Route::Store { inbox: None, in_flight: false, backlog: VecDeque::new() };
     }
 }
 
-/// Returns the notice that takes the place of dropped output.
+/// Returns the notice that replaces the dropped output.
 fn truncation_notice(limit: u64) -> String {
     format!("\n[lictor: the output is cut off here, after {limit} bytes]\n")
 }

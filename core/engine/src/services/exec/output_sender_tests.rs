@@ -1,4 +1,4 @@
-//! Tests of the whole direct stream: output senders, a collector and a coordinator, over a lossy network.
+//! Tests of the direct stream as a whole, with output senders, a collector and a coordinator on a lossy network.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use crate::services::exec::collector::{Collector, CollectorOutput};
 use crate::services::exec::layout::JobPath;
 
 const ID: Uuid = Uuid::from_u128(1);
-/// Small, so that the window is sometimes full.
+/// A small inbox size, so that the window sometimes fills up.
 const INBOX_BYTES: usize = 128 << 10;
 
 fn at(millis: u64) -> Instant {
@@ -59,18 +59,18 @@ fn direct_stream_has_its_own_rate_limit() {
     assert!(sent.abs_diff(expected) < 100 << 10, "{sent} instead of {expected}");
 }
 
-/// A command with its output sender, and everything that has arrived of its output.
+/// A simulated command and its output sender. The struct also records the output that has reached the coordinator.
 struct Command {
     output_sender: OutputSender,
     credit: usize,
     total: usize,
     written: usize,
     ended: bool,
-    /// The piece that is being written into the store.
+    /// The chunk that is being written to the store.
     storing: Option<(u32, Bytes)>,
     accepted: Vec<u8>,
     held: BTreeMap<u32, Bytes>,
-    /// Sizes of the pieces that are in the store, which count as sent.
+    /// The sizes of the chunks in the store. These chunks count as delivered.
     stored: BTreeMap<u32, usize>,
     next: u32,
     have: u32,
@@ -80,23 +80,24 @@ fn byte(at: usize) -> u8 {
     (at % 251) as u8
 }
 
-/// An event on the network or at its ends.
+/// An event in the network or at one of its endpoints.
 #[derive(Clone, Debug)]
 enum Step {
     Writes(usize, usize),
-    /// Delivers the message at this position: it is lost, duplicated, or neither.
+    /// Delivers the message at this position in the queue. The second field selects loss (0), duplication (1) or normal
+    /// delivery.
     Arrives(usize, u8),
     Stores(usize),
     Collects,
     Takes,
     Passes(u16),
-    /// The collecting agent fails for good, or its connections break once.
+    /// Drops all messages in flight. If `true`, the collecting agent also fails permanently.
     Gone(bool),
 }
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        6 => (0..3usize, 1..50_000usize).prop_map(|(who, bytes)| Step::Writes(who, bytes)),
+        6 => (0..3usize, 1..50_000usize).prop_map(|(command_index, bytes)| Step::Writes(command_index, bytes)),
         12 => (0..4usize, 0..12u8).prop_map(|(which, fate)| Step::Arrives(which, fate)),
         4 => (0..3usize).prop_map(Step::Stores),
         4 => Just(Step::Collects),
@@ -111,7 +112,7 @@ struct Network {
     collector: Collector,
     path: JobPath,
     commands: Vec<Command>,
-    /// Messages to the collector and back.
+    /// The messages in flight to and from the collector.
     messages: Vec<(usize, ExecMessage)>,
     is_gone: bool,
 }
@@ -140,14 +141,14 @@ impl Network {
 
     fn perform(&mut self, step: &Step) {
         match *step {
-            Step::Writes(who, bytes) => self.write(who % self.commands.len(), bytes),
+            Step::Writes(command_index, bytes) => self.write(command_index % self.commands.len(), bytes),
             Step::Arrives(which, fate) if which < self.messages.len() => self.arrive(which, fate),
-            Step::Stores(who) => self.store(who % self.commands.len()),
+            Step::Stores(command_index) => self.store(command_index % self.commands.len()),
             Step::Collects => self.collect(),
-            Step::Takes => self.commands.iter_mut().for_each(Command::tell),
+            Step::Takes => self.commands.iter_mut().for_each(Command::consume_in_order),
             Step::Passes(millis) => self.now = self.now + Duration::from_millis(millis.into()),
-            Step::Gone(for_good) => {
-                self.is_gone |= for_good;
+            Step::Gone(permanently) => {
+                self.is_gone |= permanently;
                 self.messages.clear();
             }
             Step::Arrives(..) => {}
@@ -155,8 +156,8 @@ impl Network {
         self.run();
     }
 
-    fn write(&mut self, who: usize, bytes: usize) {
-        let command = &mut self.commands[who];
+    fn write(&mut self, command_index: usize, bytes: usize) {
+        let command = &mut self.commands[command_index];
         let count = bytes.min(command.total - command.written).min(command.credit);
         let written: Vec<u8> = (command.written..command.written + count).map(byte).collect();
         command.written += count;
@@ -168,27 +169,28 @@ impl Network {
     }
 
     fn arrive(&mut self, which: usize, fate: u8) {
-        let (who, message) = if fate == 1 { self.messages[which].clone() } else { self.messages.remove(which) };
+        let (command_index, message) =
+            if fate == 1 { self.messages[which].clone() } else { self.messages.remove(which) };
         if fate == 0 || self.is_gone {
             return;
         }
         match message {
             ExecMessage::Piece { source, number, bytes } => {
-                self.collector.handle_piece(agent(who as u64 + 1), &source, number, &bytes);
+                self.collector.handle_piece(agent(command_index as u64 + 1), &source, number, &bytes);
             }
             ExecMessage::AckRequest(source) => {
-                self.collector.handle_acknowledgement_request(agent(who as u64 + 1), &source);
+                self.collector.handle_acknowledgement_request(agent(command_index as u64 + 1), &source);
             }
-            ExecMessage::Ack(taken) => self.commands[who].output_sender.handle_ack(self.now, &taken),
+            ExecMessage::Ack(taken) => self.commands[command_index].output_sender.handle_ack(self.now, &taken),
         }
     }
 
-    fn store(&mut self, who: usize) {
-        let command = &mut self.commands[who];
+    fn store(&mut self, command_index: usize) {
+        let command = &mut self.commands[command_index];
         if let Some((number, bytes)) = command.storing.take() {
             command.output_sender.handle_stored(self.now);
             command.stored.insert(number, bytes.len());
-            command.bring(number, &bytes);
+            command.receive(number, &bytes);
         }
     }
 
@@ -197,32 +199,33 @@ impl Network {
             return;
         }
         let all = self.commands.iter().enumerate().filter(|(_, command)| command.have > 0);
-        let progress =
-            all.map(|(who, command)| (format!("n{}", who + 1), Progress { taken: command.next, have: command.have }));
+        let progress = all.map(|(command_index, command)| {
+            (format!("n{}", command_index + 1), Progress { taken: command.next, have: command.have })
+        });
         let progress = progress.collect();
         if let Some(pieces) = self.collector.collect(&self.path, None, Ticket(1), progress, self.now).unwrap() {
-            self.bring(pieces);
+            self.receive(pieces);
         }
     }
 
-    fn bring(&mut self, pieces: Vec<Piece>) {
+    fn receive(&mut self, pieces: Vec<Piece>) {
         for piece in pieces {
             let command = &mut self.commands[piece.node[1..].parse::<usize>().unwrap() - 1];
             command.have = command.have.max(piece.number + 1);
-            command.bring(piece.number, &piece.output);
+            command.receive(piece.number, &piece.output);
         }
     }
 
-    /// Carries out everything that the machines order.
+    /// Performs all pending outputs of the senders and the collector.
     fn run(&mut self) {
-        for (who, command) in self.commands.iter_mut().enumerate() {
+        for (command_index, command) in self.commands.iter_mut().enumerate() {
             while command.storing.is_none()
                 && let Some(next) = command.output_sender.next_delivery(self.now, command.ended)
             {
                 match next {
                     Delivery::Store(number, bytes) => command.storing = Some((number, bytes)),
                     Delivery::Send(_, messages) => {
-                        self.messages.extend(messages.into_iter().map(|message| (who, message)));
+                        self.messages.extend(messages.into_iter().map(|message| (command_index, message)));
                     }
                 }
             }
@@ -233,10 +236,11 @@ impl Network {
         while let Some(step) = self.collector.poll_output() {
             match step {
                 CollectorOutput::Send { peer, ack, .. } => {
-                    let who = (0..3).find(|who| agent(*who as u64 + 1).0 == peer).unwrap();
-                    self.messages.push((who, ExecMessage::Ack(ack)));
+                    let command_index =
+                        (0..3).find(|command_index| agent(*command_index as u64 + 1).0 == peer).unwrap();
+                    self.messages.push((command_index, ExecMessage::Ack(ack)));
                 }
-                CollectorOutput::Answer { pieces, .. } => self.bring(pieces),
+                CollectorOutput::Answer { pieces, .. } => self.receive(pieces),
                 CollectorOutput::Refuse(_) => panic!("nobody closes it"),
             }
         }
@@ -251,14 +255,14 @@ impl Network {
 }
 
 impl Command {
-    fn bring(&mut self, number: u32, bytes: &Bytes) {
+    fn receive(&mut self, number: u32, bytes: &Bytes) {
         if number >= self.next {
             let same = self.held.insert(number, bytes.clone());
             assert!(same.is_none_or(|same| same == *bytes), "what comes both ways is the same");
         }
     }
 
-    fn tell(&mut self) {
+    fn consume_in_order(&mut self) {
         while let Some(bytes) = self.held.remove(&self.next) {
             self.accepted.extend_from_slice(&bytes);
             self.next += 1;
@@ -269,8 +273,8 @@ impl Command {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
-    /// Whatever happens on the network, all output arrives complete and in order, and the sender is not done before
-    /// that.
+    /// All output arrives complete and in order despite any network faults. The sender does not finish before all
+    /// output has arrived.
     #[test]
     fn output_arrives_complete_over_a_lossy_network(totals in prop::collection::vec(0..400_000usize, 1..4), steps in prop::collection::vec(step(), 0..300)) {
         let mut network = Network::new(&totals);
@@ -279,9 +283,9 @@ proptest! {
         }
         let mut rounds = 0;
         while !network.is_over() {
-            for who in 0..3 {
-                network.perform(&Step::Writes(who, 60_000));
-                network.perform(&Step::Stores(who));
+            for command_index in 0..3 {
+                network.perform(&Step::Writes(command_index, 60_000));
+                network.perform(&Step::Stores(command_index));
             }
             for _ in 0..network.messages.len() {
                 network.perform(&Step::Arrives(0, 5));
@@ -293,7 +297,7 @@ proptest! {
             prop_assert!(rounds < 2_000, "it goes on for ever");
         }
         for (command, total) in network.commands.iter_mut().zip(&totals) {
-            command.tell();
+            command.consume_in_order();
             let expected: Vec<u8> = (0..*total).map(byte).collect();
             prop_assert!(command.accepted == expected, "{} of {total} bytes came", command.accepted.len());
         }

@@ -13,17 +13,17 @@ const MAX_REASON_BYTES: usize = 2048;
 /// The maximum length of the details in bytes.
 const MAX_DETAILS_BYTES: usize = 16 << 10;
 
-/// The way in which a job ended on a node.
+/// The outcome of a job on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum NodeStatus {
-    /// The command exited with 0, and the service became healthy if the job waited for that.
+    /// The command exited with 0. If the job has a health gate, the service also became healthy.
     Succeeded,
-    /// The command exited with another code, or was killed.
+    /// The command exited with a non-zero code or was killed.
     Failed,
-    /// The agent refused the command, or could not start it.
+    /// The agent rejected the command or could not start it.
     CouldNotStart,
-    /// The agent ended the command at its timeout.
+    /// The agent terminated the command at its timeout.
     TimedOut,
     /// The command exited with 0, but the service did not become healthy.
     Unhealthy,
@@ -34,7 +34,7 @@ pub enum NodeStatus {
 }
 
 impl NodeStatus {
-    /// Returns the name of the status, as JSON output has it.
+    /// Returns the name of the status, as used in JSON output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -48,18 +48,18 @@ impl NodeStatus {
         }
     }
 
-    /// Returns the status that an exit code alone implies.
+    /// Returns the status for an exit code that has no details.
     pub(super) const fn of_code(code: i32) -> Self {
         if code == 0 { Self::Succeeded } else { Self::Failed }
     }
 }
 
-/// The details that an agent reports beside the exit code.
+/// The details that an agent reports along with the exit code.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Report {
     pub(super) status: NodeStatus,
-    /// The cause of a failure that the exit code does not explain.
+    /// The cause of a failure, if the exit code alone does not explain it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) reason: String,
     /// The run time of the command in milliseconds.
@@ -70,7 +70,7 @@ pub(super) struct Report {
 impl Report {
     pub(super) fn new(status: NodeStatus, reason: &str, took: Option<Duration>) -> Self {
         let millis = took.map(|took| u64::try_from(took.as_millis()).unwrap_or(u64::MAX));
-        // The reason is shown on a terminal.
+        // Replace control characters because the reason is shown on a terminal.
         let reason = reason[..reason.floor_char_boundary(MAX_REASON_BYTES)].replace(char::is_control, " ");
         Self { status, reason, millis }
     }

@@ -1,10 +1,10 @@
-//! Sending end of the direct stream: takes a command's output past the servers' log to the agent that collects it
-//! (`collector.rs`).
+//! The sending end of the direct stream. This stream sends a command's output straight to the collecting agent
+//! (`collector.rs`), bypassing the raft log.
 //!
-//! Messages may get lost, be duplicated or overtake each other. So the sender keeps each piece until the collecting
-//! agent acknowledges it, and sends those again that have not arrived. Acknowledgements carry a window: the sender has
-//! no more bytes in flight than that. If the collecting agent is silent for too long or does not collect, the stream
-//! ends, and the output sender writes what is left into the store.
+//! Messages may be lost, duplicated or reordered. The sender therefore keeps each chunk until the collecting agent
+//! acknowledges it, and retransmits chunks that have not arrived. Each acknowledgement carries a window, which limits
+//! the number of bytes in flight. The stream ends if the collecting agent stops responding or rejects the output. The
+//! output sender then writes the remaining output to the store.
 
 use std::collections::VecDeque;
 
@@ -15,20 +15,21 @@ use crate::api::exec::Inbox;
 use crate::peers::rpc::{ExecMessage, MAX_PIECE_BYTES, OutputAck, OutputSource};
 use crate::time::{Duration, Instant};
 
-/// Interval at which pieces are sent again that have not arrived. If all have, the sender asks for an acknowledgement.
+/// The retransmission interval for missing chunks. If all chunks have arrived, the sender requests an acknowledgement
+/// at this interval instead.
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Longest silence of the collecting agent. The limit is the job's `wait` if that is shorter, as the coordinator waits
-/// for a sign of life.
+/// The maximum time to wait for a response from the collecting agent. If the job's `wait` is shorter, `wait` applies
+/// instead, because the coordinator expects a heartbeat within that time.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A piece of output with its number.
+/// A chunk of output with its sequence number.
 pub(super) type NumberedPiece = (u32, Bytes);
 
 /// An open direct stream.
 ///
-/// Invariants: `unacknowledged` holds the pieces that were sent and not acknowledged, without gaps; `in_flight_bytes`
-/// is their size; the collecting agent has received all pieces before `received`.
+/// Invariants: `unacknowledged` holds the chunks that were sent but not acknowledged, without gaps. `in_flight_bytes`
+/// is their total size. The collecting agent has received all chunks before `received`.
 #[derive(Debug)]
 pub(super) struct OutputStream {
     inbox: Inbox,
@@ -37,15 +38,16 @@ pub(super) struct OutputStream {
     in_flight_bytes: usize,
     received: u32,
     window: usize,
-    /// Longest silence of the collecting agent.
+    /// The maximum time to wait for a response from the collecting agent.
     timeout: Duration,
-    /// Time of the last acknowledgement, or of the first piece that waits for one.
+    /// The start of the current timeout period. The period restarts on each acknowledgement, and on the first send
+    /// after the stream was idle.
     silent_since: Instant,
     resend_at: Instant,
 }
 
 impl OutputStream {
-    /// Opens a stream from `source` to an inbox. The job's `wait` limits the silence on it.
+    /// Opens a stream from `source` to an inbox. The job's `wait` caps the stream's timeout.
     pub(super) fn new(now: Instant, inbox: Inbox, source: OutputSource, wait: Duration) -> Self {
         Self {
             inbox,
@@ -65,18 +67,18 @@ impl OutputStream {
         self.inbox
     }
 
-    /// Returns whether every piece is acknowledged.
+    /// Returns whether every chunk has been acknowledged.
     pub(super) fn is_idle(&self) -> bool {
         self.unacknowledged.is_empty()
     }
 
-    /// Returns the size of a full piece.
+    /// Returns the size of a full chunk.
     pub(super) fn piece_bytes(&self) -> usize {
         self.window.clamp(1, MAX_PIECE_BYTES)
     }
 
-    /// Returns how many of the `waiting` bytes may go out now as one piece, or `None` if the window is full. One piece
-    /// is always allowed, however small the window is.
+    /// Returns the size of the next chunk to send, given that `waiting` bytes are ready. Returns `None` if the window
+    /// is full. One chunk may always be in flight, regardless of the window size.
     pub(super) fn next_length(&self, waiting: usize) -> Option<usize> {
         let length = waiting.min(self.piece_bytes());
         if self.unacknowledged.is_empty() {
@@ -86,7 +88,7 @@ impl OutputStream {
             .then_some(length)
     }
 
-    /// Returns the message that carries a piece. Numbers must have no gaps.
+    /// Records a chunk as sent and returns the message that carries it. Sequence numbers must be consecutive.
     pub(super) fn send(&mut self, now: Instant, number: u32, bytes: Bytes) -> ExecMessage {
         if self.unacknowledged.is_empty() {
             self.silent_since = now;
@@ -97,8 +99,8 @@ impl OutputStream {
         ExecMessage::Piece { source: self.source.clone(), number, bytes }
     }
 
-    /// Takes an acknowledgement. Returns the number of bytes that it newly acknowledges, or `None` if the agent does
-    /// not collect this output.
+    /// Handles an acknowledgement. Returns the number of newly acknowledged bytes, or `None` if the receiving agent is
+    /// not collecting this output.
     pub(super) fn handle_ack(&mut self, now: Instant, ack: &OutputAck) -> Option<usize> {
         if ack.inbox != self.inbox.id {
             return Some(0);
@@ -119,7 +121,7 @@ impl OutputStream {
             self.received = have;
             self.resend_at = now + self.resend_interval();
         }
-        // If two acknowledgements have overtaken each other, either window may be right; the next one is.
+        // Reordered acknowledgements may set a stale window, but the next acknowledgement corrects it.
         self.window = ack.room as usize;
         if self.unacknowledged.is_empty() {
             self.resend_at = Instant::NEVER;
@@ -127,12 +129,12 @@ impl OutputStream {
         Some(acknowledged)
     }
 
-    /// Returns whether the collecting agent has been silent for too long.
+    /// Returns whether the collecting agent has not responded within the timeout.
     pub(super) fn is_timed_out(&self, now: Instant) -> bool {
         !self.unacknowledged.is_empty() && self.silent_since + self.timeout <= now
     }
 
-    /// Returns the messages to send again now, if that is due.
+    /// Returns the messages to retransmit, or an empty list if no retransmission is due.
     pub(super) fn resend(&mut self, now: Instant) -> Vec<ExecMessage> {
         if self.resend_at > now {
             return Vec::new();
@@ -153,12 +155,12 @@ impl OutputStream {
         RESEND_INTERVAL.min(self.timeout / 3)
     }
 
-    /// Returns when [`resend`](Self::resend) or [`is_timed_out`](Self::is_timed_out) will have a result.
+    /// Returns when [`resend`](Self::resend) or [`is_timed_out`](Self::is_timed_out) should be called next.
     pub(super) fn due(&self) -> Option<Instant> {
         (!self.unacknowledged.is_empty()).then(|| self.resend_at.min(self.silent_since + self.timeout))
     }
 
-    /// Ends the stream. Returns the pieces that were not acknowledged and have to go through the store.
+    /// Closes the stream and returns the unacknowledged chunks, which must go through the store instead.
     pub(super) fn into_unacknowledged(self) -> VecDeque<NumberedPiece> {
         self.unacknowledged
     }

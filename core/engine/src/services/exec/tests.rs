@@ -1,4 +1,4 @@
-//! Tests of the runner alone. The tests themselves play the cluster and the commands.
+//! Unit tests for the runner. The tests act as the cluster and as the commands.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,19 +37,19 @@ fn enabled() -> config::Exec {
     config::Exec { enabled: true, ..config::Exec::default() }
 }
 
-/// A runner, with everything that it has ordered.
+/// A runner and a record of its outputs.
 struct Harness {
     runner: Runner,
     now: Instant,
-    /// Open requests, in order.
+    /// The pending requests, oldest first.
     requests: Vec<(PendingRequest, kv::Request)>,
     actions: Vec<Action>,
     events: Vec<JobEvent>,
-    /// Keys and values of all successful writes, in order.
+    /// The keys and values of all successful writes, in order.
     kv: Vec<(String, Bytes)>,
-    /// The inbox that the job names.
+    /// The inbox that the job specifies.
     inbox: Option<Inbox>,
-    /// Messages that were sent there.
+    /// The messages that were sent to the inbox.
     sent: Vec<rpc::ExecMessage>,
 }
 
@@ -67,7 +67,7 @@ impl Harness {
         }
     }
 
-    /// Returns a harness whose job is acknowledged and whose command was started.
+    /// Returns a harness in which the job is acknowledged and its command has started.
     fn running(options: config::Exec, wait: Duration) -> Self {
         Self::new(options).run(wait)
     }
@@ -126,13 +126,13 @@ impl Harness {
         self.answer(RequestKind::Work, Ok(entries(value)))
     }
 
-    /// Answers the read of the job, which exists if `wait` is given.
+    /// Answers the read of the job. The job exists only if `wait` is `Some`.
     fn answer_job(&mut self, wait: Option<Duration>) -> kv::Request {
         let value = wait.map(|wait| (Spec { order: order(), wait, inbox: self.inbox }.encode(), Some(session())));
         self.answer_read(value)
     }
 
-    /// Confirms the open write. Returns its key and value.
+    /// Answers the pending write with success and returns its key and value.
     fn accept(&mut self) -> (String, Bytes) {
         let request = self.answer(RequestKind::Work, Ok(Response::Done(true)));
         let kv::Request::Put { key, value, flags: 0, mode: kv::PutMode::Acquire(with) } = request else {
@@ -157,7 +157,7 @@ impl Harness {
         self.child(Event::Ended(Ended::Exited { code }));
     }
 
-    /// Lets time pass.
+    /// Advances the clock and fires the timeouts that become due.
     fn pass(&mut self, time: Duration) {
         let until = self.now + time;
         while let Some(due) = self.runner.poll_timeout().filter(|due| *due <= until) {
@@ -295,7 +295,7 @@ fn second_event_for_a_job_is_ignored() {
 }
 
 #[test]
-fn refused_acknowledgement_prevents_the_run() {
+fn rejected_acknowledgement_prevents_the_command_from_starting() {
     for refusal in [Ok(Response::Done(false)), Err(Error::InvalidSession("s".to_owned()))] {
         let mut harness = Harness::new(enabled());
         harness.handle_event();
@@ -308,7 +308,7 @@ fn refused_acknowledgement_prevents_the_run() {
 }
 
 #[test]
-fn failed_writes_are_repeated_until_the_job_is_given_up() {
+fn failed_writes_are_retried_until_the_job_is_abandoned() {
     let mut harness = Harness::running(enabled(), SECOND);
     harness.write(b"x");
     harness.pass(SECOND);
@@ -319,16 +319,16 @@ fn failed_writes_are_repeated_until_the_job_is_given_up() {
     assert_eq!(harness.request(RequestKind::Work), Some(&first), "the very same");
     harness.accept();
     assert_eq!(harness.kv.last(), Some(&("n1/out/00000".to_owned(), "x".into())));
-    let begun = harness.now;
+    let started_at = harness.now;
     harness.take_actions();
     while harness.take_actions().is_empty() {
         harness.pass(SECOND);
         if harness.request(RequestKind::Work).is_some() {
             harness.answer(RequestKind::Work, Err(Error::NoLeader));
         }
-        assert!(harness.now < begun + UNREACHABLE_TIMEOUT + SECOND * 10, "it goes on for ever");
+        assert!(harness.now < started_at + UNREACHABLE_TIMEOUT + SECOND * 10, "it goes on for ever");
     }
-    assert!(harness.now >= begun + UNREACHABLE_TIMEOUT);
+    assert!(harness.now >= started_at + UNREACHABLE_TIMEOUT);
     assert!(matches!(
         harness.events.last(),
         Some(JobEvent::Lost { why: Loss::ServersUnreachable(Error::NoLeader), .. })
@@ -338,7 +338,7 @@ fn failed_writes_are_repeated_until_the_job_is_given_up() {
 }
 
 #[test]
-fn denied_write_ends_the_job_at_once() {
+fn denied_write_ends_the_job_immediately() {
     for denial in [Error::PermissionDenied, Error::UnknownToken] {
         let mut harness = Harness::new(enabled());
         harness.handle_event();
@@ -380,7 +380,7 @@ fn silent_command_sends_heartbeats() {
 }
 
 #[test]
-fn short_and_missing_waits_are_raised() {
+fn heartbeat_interval_has_a_default_and_a_minimum() {
     for (wait, heartbeat) in [(0, 2000), (1, 100), (300, 300)] {
         let mut harness = Harness::running(enabled(), Duration::from_millis(wait));
         harness.pass(Duration::from_millis(heartbeat - 1));
@@ -391,7 +391,7 @@ fn short_and_missing_waits_are_raised() {
 }
 
 #[test]
-fn flood_waits_for_the_servers() {
+fn output_credit_is_returned_as_the_store_accepts_chunks() {
     let mut harness = Harness::running(enabled(), SECOND);
     harness.write(&vec![b'x'; CREDIT]);
     let mut allowed = 0;
@@ -407,15 +407,15 @@ fn flood_waits_for_the_servers() {
 }
 
 #[test]
-fn lasting_flood_goes_out_at_the_limited_rate() {
+fn sustained_output_is_rate_limited() {
     let rate = 100 * CHUNK_BYTES;
     let mut harness = Harness::running(config::Exec { output_rate: rate as u32, ..enabled() }, SECOND);
-    let (begun, mut told, mut credit) = (harness.now, 0, CREDIT);
-    while harness.now < begun + SECOND * 100 {
+    let (started_at, mut stored, mut credit) = (harness.now, 0, CREDIT);
+    while harness.now < started_at + SECOND * 100 {
         harness.write(&vec![b'x'; credit]);
         credit = 0;
         while harness.request(RequestKind::Work).is_some() {
-            told += harness.accept().1.len();
+            stored += harness.accept().1.len();
         }
         for action in harness.take_actions() {
             let Action::Read { bytes, .. } = action else { panic!("{action:?}") };
@@ -426,7 +426,7 @@ fn lasting_flood_goes_out_at_the_limited_rate() {
         }
     }
     let expected = (1 << 20) + 100 * rate;
-    assert!(told.abs_diff(expected) < rate, "{told} instead of {expected}");
+    assert!(stored.abs_diff(expected) < rate, "{stored} instead of {expected}");
     assert!(harness.kv.iter().skip(1).all(|(_, value)| value.len() == CHUNK_BYTES), "in whole pieces");
 }
 
@@ -448,7 +448,7 @@ fn output_beyond_the_limit_is_replaced_by_a_notice() {
 }
 
 #[test]
-fn refused_write_ends_the_command() {
+fn rejected_write_terminates_the_command() {
     let mut harness = Harness::running(enabled(), SECOND);
     harness.write(b"x");
     harness.pass(SECOND);
@@ -467,7 +467,7 @@ fn refused_write_ends_the_command() {
 }
 
 #[test]
-fn lost_acknowledgement_ends_the_command() {
+fn lost_acknowledgement_terminates_the_command() {
     for gone in [None, Some((Bytes::new(), None))] {
         let mut harness = Harness::running(enabled(), SECOND * 1000);
         let held = || Some((Bytes::new(), Some(session())));
@@ -498,7 +498,7 @@ fn command_that_cannot_start_has_its_own_exit_code() {
 }
 
 #[test]
-fn leaving_agent_ends_its_commands_and_accepts_none() {
+fn leaving_agent_terminates_commands_and_rejects_new_jobs() {
     let mut harness = Harness::running(enabled(), SECOND * 100);
     harness.runner.stop(harness.now);
     harness.runner.stop(harness.now);
@@ -523,7 +523,7 @@ fn leaving_agent_ends_its_commands_and_accepts_none() {
 }
 
 #[test]
-fn refused_jobs_cause_no_requests() {
+fn rejected_jobs_cause_no_requests() {
     let mut harness = Harness::new(config::Exec::default());
     harness.handle_event();
     assert_eq!((&harness.events[..], harness.requests.len()), (&[JobEvent::Disabled][..], 0));
@@ -540,7 +540,7 @@ fn refused_jobs_cause_no_requests() {
 }
 
 #[test]
-fn jobs_beyond_the_limit_wait_for_their_turn_and_give_signs_of_life() {
+fn jobs_beyond_the_limit_are_queued_and_send_heartbeats() {
     let mut harness = Harness::running(config::Exec { jobs: 1, ..enabled() }, SECOND);
     harness.requests.clear();
     let other = JobPath::new("other", session());
@@ -608,11 +608,11 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// Whatever happens, in whatever order: the written output is a beginning of the command's output, in order and
-    /// without gaps; the exit code comes last, and only after all output; the command is never further ahead than
-    /// allowed; and the job ends.
+    /// For any sequence of events, the stored output is a prefix of the command's output, in order and without gaps.
+    /// The exit code is written last, and only after all output. The command's credit never exceeds the limit, and the
+    /// job eventually ends.
     #[test]
-    fn written_output_is_complete_whatever_happens(steps in proptest::collection::vec(step(), 0..60)) {
+    fn stored_output_is_consistent_for_any_event_sequence(steps in proptest::collection::vec(step(), 0..60)) {
         let mut harness = Harness::running(enabled(), SECOND);
         let (mut written, mut credit) = (Vec::new(), CREDIT);
         let (mut ended, mut code, mut refused, mut failed) = (false, None, false, false);
@@ -664,22 +664,22 @@ proptest! {
             }
         }
         prop_assert!(harness.runner.is_empty() && harness.requests.is_empty(), "it has not ended: {:?}", harness.runner);
-        let mut told = BTreeMap::new();
+        let mut stored = BTreeMap::new();
         let mut exit = None;
         for (key, value) in &harness.kv[1..] {
             prop_assert!(exit.is_none(), "{} comes behind the exit", key);
             match key.strip_prefix("n1/out/") {
-                Some(number) => drop(told.insert(usize::from_str_radix(number, 16).unwrap(), value.clone())),
+                Some(number) => drop(stored.insert(usize::from_str_radix(number, 16).unwrap(), value.clone())),
                 None => exit = Some(value.clone()),
             }
         }
-        prop_assert!(told.keys().copied().eq(0..told.len()), "there are gaps");
-        let told: Vec<u8> = told.values().flatten().copied().collect();
-        prop_assert!(written.starts_with(&told));
+        prop_assert!(stored.keys().copied().eq(0..stored.len()), "there are gaps");
+        let stored: Vec<u8> = stored.values().flatten().copied().collect();
+        prop_assert!(written.starts_with(&stored));
         match exit {
             Some(exit) => {
                 prop_assert_eq!(Some(layout::decode_exit(&exit).unwrap()), code);
-                prop_assert_eq!(told.len(), written.len(), "it has ended before all was told");
+                prop_assert_eq!(stored.len(), written.len(), "it has ended before all was told");
             }
             None => {
                 let lost = harness.events.iter().any(|event| matches!(event, JobEvent::Lost { .. }));

@@ -1,4 +1,4 @@
-//! Alias checks: each has the health of a service or of a node, this one or another.
+//! Alias checks, which mirror the health of a service or a node. The target can be on this node or on another one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,20 +11,21 @@ use crate::api::catalog::Check;
 use crate::api::health::{CRITICAL, PASSING, WARNING};
 use crate::time::Instant;
 
-/// The text in place of the name and the output of an aliased check that belongs to another owner.
+/// The placeholder that hides a check's name and output in the output of an alias check. It is used for checks of other
+/// services and for node checks.
 const HIDDEN: &str = "<hidden>";
 
-/// What an alias check stands for.
+/// The target of an alias check.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Alias {
-    /// ID of a service; empty for the node alone.
+    /// The ID of the service, or an empty string if the target is the node itself.
     pub(super) service: String,
-    /// Name of the node; empty for this one.
+    /// The name of the node, or an empty string for this node.
     pub(super) node: String,
 }
 
 impl Registrations {
-    /// Gives each alias check the health of what it stands for, if anything has changed.
+    /// Recomputes the state of every alias check if its inputs may have changed.
     pub(super) fn update_aliases(&mut self, now: Instant) {
         if self.registry.counts().aliases == 0 || !self.are_aliases_stale {
             return;
@@ -39,8 +40,8 @@ impl Registrations {
         self.are_aliases_stale = false;
     }
 
-    /// Returns the status and the output of the check `reader`, which is `alias`, in Consul's words. An alias of an alias stands for
-    /// what that one stands for; what was `seen` on the way does not count again.
+    /// Returns the status and output of an alias check. `reader` is the check, and `alias` is its target. The output
+    /// uses Consul's wording. Aliases of aliases are resolved recursively, and `seen` prevents cycles.
     fn health_of<'a>(
         &'a self,
         reader: &registry::Check,
@@ -49,7 +50,7 @@ impl Registrations {
     ) -> (&'static str, String) {
         let Alias { service, node } = alias;
         if !node.is_empty() && !is_same_id(node, &self.node.name) {
-            return self.health_elsewhere(service, node, self.tokens.of_alias(&reader.token, reader.origin));
+            return self.health_on_other_node(service, node, self.tokens.of_alias(&reader.token, reader.origin));
         }
         if !service.is_empty() && self.registry.service(service).is_none() {
             return (CRITICAL, format!("Service {service} could not be found on node {node}"));
@@ -63,7 +64,8 @@ impl Registrations {
                 StatusSource::Alias(other) => self.health_of(check, other, seen),
                 _ => (known(&check.entry.status), check.entry.output.clone()),
             };
-            // No token guards this read, so a client's alias learns only the status of another owner's checks.
+            // No ACL token guards this read. If a client registered the alias, it therefore sees only the status of
+            // checks outside its own service, and not their names or output.
             let is_foreign = !is_same_id(&check.entry.service_name, &reader.entry.service_name);
             if self.enforces_rules && reader.origin == Origin::Client && is_foreign {
                 return Some((HIDDEN, status, HIDDEN.to_owned()));
@@ -72,8 +74,8 @@ impl Registrations {
         }))
     }
 
-    /// Returns the same for what is on another node.
-    fn health_elsewhere(&self, service: &str, node: &str, token: &str) -> (&'static str, String) {
+    /// Returns the status and output of an alias check whose target is on another node.
+    fn health_on_other_node(&self, service: &str, node: &str, token: &str) -> (&'static str, String) {
         let (checks, services) = match self.other_nodes.get(node, token).map(|known| &known.health) {
             Some(Ok(health)) => health,
             Some(Err(error)) => return (CRITICAL, format!("Failure checking aliased node or service: {error}")),
@@ -88,7 +90,8 @@ impl Registrations {
     }
 }
 
-/// Returns the status and the output that follow from checks, each with its name, status and output.
+/// Returns the worst status among the checks, and the output that an alias check shows for it. Each check is a tuple of
+/// its name, status and output.
 fn worst<'a>(checks: impl Iterator<Item = (&'a str, &'static str, String)>) -> (&'static str, String) {
     let mut health = (PASSING, "No checks found.".to_owned());
     for (name, status, output) in checks {
@@ -103,7 +106,7 @@ fn worst<'a>(checks: impl Iterator<Item = (&'a str, &'static str, String)>) -> (
     health
 }
 
-/// Returns the status as one of the three. What is not yet known counts as critical.
+/// Normalizes a status to passing, warning or critical. An unknown status counts as critical.
 fn known(status: &str) -> &'static str {
     [PASSING, WARNING].into_iter().find(|known| *known == status).unwrap_or(CRITICAL)
 }

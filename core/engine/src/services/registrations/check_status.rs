@@ -1,11 +1,11 @@
-//! Status and output of a check, as they follow from the result of a run. The output is in Consul's words.
+//! Converts the result of a check run into the check's status and output. The output uses Consul's wording.
 
 use crate::api::health::{CRITICAL, PASSING, WARNING};
 use crate::log_text::redact;
 use crate::services::check_run::{CheckKind, CheckResult};
 use crate::time::Duration;
 
-/// Returns the status and the output for a result. `limit` is that of the output's text.
+/// Returns the status and output for a result. `limit` is the maximum number of output bytes to keep.
 pub(super) fn of(kind: &CheckKind, timeout: Duration, limit: usize, result: CheckResult) -> (&'static str, String) {
     let kind = kind.plain();
     match result {
@@ -55,7 +55,7 @@ pub(super) fn of(kind: &CheckKind, timeout: Duration, limit: usize, result: Chec
     }
 }
 
-/// Cuts off output that is too long, and says so.
+/// Truncates output that exceeds `limit` and appends a note about the truncation.
 pub(super) fn truncate(output: String, limit: usize) -> String {
     if output.len() <= limit {
         return output;
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn http_status_decides() {
+    fn http_status_code_determines_check_status() {
         for (status, reason, state) in [
             (200, "OK", PASSING),
             (204, "No Content", PASSING),
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn exit_code_decides_and_long_output_is_truncated() {
+    fn exit_code_determines_status_and_long_output_is_truncated() {
         let kind = CheckKind::Command(Command::Shell("x".into()));
         let run = |code, output: &str, total| {
             let output = Bytes::copy_from_slice(output.as_bytes());
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn long_output_is_truncated_between_characters() {
+    fn long_output_is_truncated_at_a_character_boundary() {
         assert_eq!(truncate("A".repeat(4096), OUTPUT_BYTES), "A".repeat(4096));
         assert_eq!(
             truncate("B".repeat(4097), OUTPUT_BYTES),
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_read_as_go_writes_them() {
+    fn durations_are_formatted_like_go() {
         for (nanos, text) in [
             (0_u64, "0s"),
             (7, "7ns"),

@@ -1,4 +1,5 @@
-//! Anti-entropy: makes the requests to the servers and takes their replies.
+//! Builds anti-entropy requests and handles the servers' replies. This module compares the local registrations with the
+//! catalog, and builds the writes that fix the differences.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +17,7 @@ use crate::peers::wire;
 use crate::time::Instant;
 
 impl Registrations {
-    /// Makes all requests that are possible now.
+    /// Sends all anti-entropy requests that can be sent now.
     pub(super) fn sync_catalog(&mut self, now: Instant) {
         if let Some(error) = self.sync.expire_calls(now, &mut self.rng) {
             self.notify(RegistrationEvent::ServersUnreachable { error });
@@ -47,7 +48,7 @@ impl Registrations {
         });
     }
 
-    /// Takes the reply to a request.
+    /// Handles the reply to a request.
     pub fn handle_answer(&mut self, now: Instant, number: u64, reply: Reply) {
         let Some(reply) = self.handle_other_node(now, number, reply) else { return };
         if self.sync.is_read(number) {
@@ -71,7 +72,7 @@ impl Registrations {
                 }
             }
             Err(error) if is_transient(&error) => self.fail(now, error),
-            Err(error) if self.sync.try_other_form(&write, &error, self.tokens.default.is_some()) => {}
+            Err(error) if self.sync.try_fallback(&write, &error, self.tokens.default.is_some()) => {}
             Err(error) => {
                 let what = write.items.first().map_or_else(|| "the node".to_owned(), |(item, _)| describe(item));
                 self.sync.handle_refused(now, &write, &error, &what, &mut self.rng);
@@ -90,7 +91,7 @@ impl Registrations {
         }
     }
 
-    /// Returns the next write that no open write conflicts with, its token and its request.
+    /// Returns the next write with its token and request. Skips writes that would conflict with a pending write.
     fn next_write(&mut self, now: Instant) -> Option<(Write, String, Request)> {
         if self.sync.node() == NodeRow::Differs {
             let write = self.write(now, String::new(), Vec::new(), true);
@@ -129,8 +130,8 @@ impl Registrations {
         Some(self.register(now, service, items, token, registered))
     }
 
-    /// Returns the item that the next write is about. If a deregistered item is registered again with another case of
-    /// its ID, deregistering it would remove the new one: then that one is written in its place.
+    /// Returns the next item to write. A deregistered item may have been registered again under an ID that differs only
+    /// in case. Deregistering the old ID would then remove the new item, so this method returns the new item instead.
     fn item_to_write(&mut self) -> Option<Item> {
         loop {
             let item = self.sync.dirty().map(|(item, _)| item).find(|item| self.may_write(item))?.clone();
@@ -142,7 +143,8 @@ impl Registrations {
         }
     }
 
-    /// Returns the registered item that has the same ID for the catalog, which ignores case.
+    /// Returns the registered item that has the same ID as `item`. IDs are compared case-insensitively, as in the
+    /// catalog.
     fn same_id_item(&self, item: &Item) -> Option<Item> {
         match item {
             Item::Service(id) => self.services_like(id).next().map(|service| Item::Service(service.id.clone())),
@@ -150,7 +152,8 @@ impl Registrations {
         }
     }
 
-    /// Returns the checks of a service, or of the node, that differ and fit into one write.
+    /// Returns the checks of a service or of the node that must be written to the catalog. Includes only checks that
+    /// use `token`, and only as many as fit in one write.
     fn checks_to_write(&self, service: &str, token: &str) -> Vec<Item> {
         let mut items = Vec::new();
         let mut bytes = 0;
@@ -171,8 +174,8 @@ impl Registrations {
         items
     }
 
-    /// Returns whether an item can be written now: no open write conflicts with it, and no other item has to be written
-    /// first.
+    /// Returns whether an item can be written now: no pending write conflicts with it, and no other item must be
+    /// written first.
     fn may_write(&self, item: &Item) -> bool {
         let check = match item {
             Item::Service(id) => return !self.sync.is_busy(id, None),
@@ -189,7 +192,7 @@ impl Registrations {
         !after && !self.sync.is_busy(service, Some(item))
     }
 
-    /// Returns a write that registers the node with a service, with checks, or with both.
+    /// Returns a write that registers a service, checks, or both. The write also includes the node.
     fn register(
         &mut self,
         now: Instant,
@@ -201,7 +204,7 @@ impl Registrations {
         let mut checks = Vec::new();
         for item in &items {
             let Item::Check(id) = item else { continue };
-            // The write includes the output.
+            // This write includes the output, so the deferred output update is no longer needed.
             self.schedule.clear(&Due::Output(id.clone()));
             checks.extend(self.registry.check(id).map(|check| check.entry.clone()));
         }
@@ -209,7 +212,7 @@ impl Registrations {
         (self.write(now, service, items, true), token, request)
     }
 
-    /// Returns a write that deregisters a service, or a check of the service `of`.
+    /// Returns a write that deregisters a service or a check. For a check, `of` is the ID of its service.
     fn deregister(&self, now: Instant, item: &Item, of: &str) -> (Write, Request) {
         let node = self.node.name.clone();
         let (service, deregistration) = match item {
@@ -264,7 +267,7 @@ impl Registrations {
             Item::Check(id) => checks.contains_key(id.as_str()),
         };
         for item in self.sync.deregistered_items() {
-            // The agent's token may be unable to see what another token has registered.
+            // The agent's token may be unable to see items that another token has registered.
             let had_token = self.sync.deregistered(&item).is_some_and(|deregistered| !deregistered.token.is_empty());
             if !is_in_catalog(&item) && !had_token {
                 self.sync.settle(&item);
@@ -289,8 +292,9 @@ impl Registrations {
         }
     }
 
-    /// Finds the refused items whose ID belongs to another owner in the catalog, for example after a restore. The token of such an item
-    /// need not be allowed to replace that row.
+    /// Finds the rejected items that conflict with a catalog row. An item conflicts if the row with its ID belongs to a
+    /// different service, which can happen after a restore, for example. The item's token may lack permission to
+    /// replace that row.
     fn find_displaced(
         &mut self,
         refused: Vec<Item>,
@@ -343,11 +347,11 @@ impl Registrations {
 
     fn compare_checks(&mut self, catalog_state: &BTreeMap<&str, &Check>) {
         for (id, registered) in self.registry.checks() {
-            // Output that waits for its time may differ.
-            let waits = self.schedule.is_set(&Due::Output(id.clone()));
+            // Ignore differences in the output while a deferred output update is scheduled.
+            let is_output_deferred = self.schedule.is_set(&Due::Output(id.clone()));
             let same = catalog_state
                 .get(id.as_str())
-                .is_some_and(|in_catalog| is_same_check(&registered.entry, in_catalog, waits));
+                .is_some_and(|in_catalog| is_same_check(&registered.entry, in_catalog, is_output_deferred));
             note_comparison(&mut self.sync, Item::Check(id.clone()), same);
         }
         for (id, in_catalog) in catalog_state {
@@ -358,7 +362,7 @@ impl Registrations {
     }
 }
 
-/// Notes whether an item's entry in the catalog is up to date.
+/// Records whether an item's entry in the catalog is up to date.
 fn note_comparison(sync: &mut Sync, item: Item, same: bool) {
     if same {
         sync.settle(&item);
@@ -367,7 +371,7 @@ fn note_comparison(sync: &mut Sync, item: Item, same: bool) {
     }
 }
 
-/// Marks an item for deregistration that is in the catalog and not registered here.
+/// Marks an item for deregistration because it is in the catalog but is not registered with this agent.
 fn mark_unknown(sync: &mut Sync, item: Item, service: &str) {
     if sync.deregistered(&item).is_none() {
         sync.mark_deregistered(item, Deregistered { service: service.to_owned(), ..Deregistered::default() });
@@ -386,7 +390,7 @@ fn is_same_node(a: &Node, b: &Node) -> bool {
         == (&b.name, &b.id, &b.address, &b.tagged_addresses, &b.meta)
 }
 
-/// Compares tags. Missing ones equal an empty list.
+/// Returns whether two services have the same tags. Missing tags are treated as an empty list.
 fn same_tags(a: &Service, b: &Service) -> bool {
     a.tags.as_deref().unwrap_or_default() == b.tags.as_deref().unwrap_or_default()
 }
@@ -398,7 +402,10 @@ fn is_same_service(a: &Service, b: &Service) -> bool {
         && (&a.name, &a.address, &a.meta, &a.details) == (&b.name, &b.address, &b.meta, &b.details)
 }
 
-fn is_same_check(a: &Check, b: &Check, but_output: bool) -> bool {
-    let words = |check: &Check| [&check.name, &check.status, &check.notes, &check.service_id].map(Clone::clone);
-    words(a) == words(b) && a.kind == b.kind && a.service_name == b.service_name && (but_output || a.output == b.output)
+fn is_same_check(a: &Check, b: &Check, ignore_output: bool) -> bool {
+    let text_fields = |check: &Check| [&check.name, &check.status, &check.notes, &check.service_id].map(Clone::clone);
+    text_fields(a) == text_fields(b)
+        && a.kind == b.kind
+        && a.service_name == b.service_name
+        && (ignore_output || a.output == b.output)
 }

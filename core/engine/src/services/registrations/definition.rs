@@ -1,10 +1,11 @@
-//! Validation of definitions.
+//! Validates service and check definitions, and fills in their defaults.
 //!
-//! A definition that names several kinds of check counts as the first of: TTL, alias, HTTP, TCP, gRPC, Docker, script.
-//! Consul does the same, and its own documentation has such definitions.
+//! If a definition specifies several kinds of check, the first kind in this list wins: TTL, alias, HTTP, TCP, gRPC,
+//! UDP, H2 ping, Docker, script. Consul also accepts such definitions, and its documentation contains some examples.
 //!
-//! A check that is not complete is refused, for a service whose check is missing looks healthy. What names nothing to run is
-//! no check to clients, whose libraries send such definitions, and Consul's API ignores it, too.
+//! An incomplete check is rejected, because a service without its check would look healthy. However, when a client
+//! registers a service, checks that specify no kind at all are ignored. Client libraries send such empty checks, and
+//! Consul's API ignores them too.
 
 use std::net::IpAddr;
 
@@ -21,13 +22,13 @@ use crate::peers::wire;
 use crate::services::check_run::{CheckKind, Command, Connection, OUTPUT_BYTES};
 use crate::time::Duration;
 
-/// Timeout of HTTP and TCP checks, unless their interval is shorter.
+/// The default timeout of network checks, such as HTTP and TCP. It is capped at the check's interval.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout of commands.
+/// The default timeout of script and Docker checks.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Size limit of a definition. Together with the output of checks and with other definitions, it has to fit into one
-/// registration in the catalog.
+/// The maximum size of a definition. A definition must fit in one catalog registration, together with check output and
+/// other definitions.
 const DEFINITION_BYTES: usize = 128 << 10;
 
 const META_PAIRS: usize = 64;
@@ -40,24 +41,25 @@ const NO_SCRIPTS: &str = "Scripts are disabled on this agent; to enable, configu
 const NO_API_SCRIPTS: &str =
     "Scripts are disabled on this agent from remote calls; to enable, configure 'enable_script_checks' to true";
 
-/// The pseudo-header of a script check whose client had no `agent` write. State files keep it, as they do the options of a check.
+/// A marker for script checks that a client registered without `agent:write`. The marker is stored as a pseudo-header,
+/// so it is preserved in state files like a check's options.
 const UNPRIVILEGED: &str = ":without-agent-write";
 
 /// The source of a check's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum StatusSource {
-    /// Updates by a client. Each one holds for this long.
+    /// A client updates the status, and each update is valid for this duration.
     Ttl(Duration),
-    /// Runs of the check.
+    /// The agent runs the check periodically.
     Run(RunPlan),
-    /// The health of something else.
+    /// The check mirrors the health of a service or node.
     Alias(Alias),
-    /// None: the check is critical as long as it exists.
+    /// The check marks maintenance mode, and is critical for as long as it exists.
     Maintenance,
 }
 
 impl StatusSource {
-    /// Returns Consul's name for a check with this source.
+    /// Returns Consul's name for this type of check.
     pub(super) fn name(&self) -> &'static str {
         match self {
             Self::Ttl(_) => "ttl",
@@ -76,7 +78,7 @@ impl StatusSource {
     }
 }
 
-/// How and when to run a check.
+/// The kind, interval and timeout of a check that the agent runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RunPlan {
     pub(super) kind: CheckKind,
@@ -84,28 +86,27 @@ pub(super) struct RunPlan {
     pub(super) timeout: Duration,
 }
 
-/// The valid definition of a service.
+/// A validated service definition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ValidService {
     /// The definition without its checks.
     pub(super) service: ServiceDefinition,
-    /// Definitions of the checks, complete with IDs and names.
+    /// The check definitions, with IDs and names filled in.
     pub(super) checks: Vec<CheckDefinition>,
 }
 
-/// Validates the definitions of the configuration files, as far as that does not depend on what clients have
-/// registered.
+/// Validates the definitions in the configuration files. Does not check for conflicts with registrations from clients.
 ///
 /// # Errors
-/// The error of the first invalid definition.
+/// Returns the error of the first invalid definition.
 pub fn check_definitions(definitions: &Definitions, options: &config::Local) -> Result<(), Error> {
     judge(definitions, options, Origin::File)
 }
 
-/// Validates definitions from files or from clients, as far as that does not depend on what else is registered.
+/// Validates definitions from files or from clients. Does not check for conflicts with existing registrations.
 ///
 /// # Errors
-/// The error of the first invalid definition, with its name.
+/// Returns the error of the first invalid definition. The message names that definition.
 pub fn judge(definitions: &Definitions, options: &config::Local, origin: Origin) -> Result<(), Error> {
     let named = |what: &str, [id, name]: [&String; 2], error: Error| {
         let id = if id.is_empty() { name } else { id };
@@ -122,7 +123,7 @@ pub fn judge(definitions: &Definitions, options: &config::Local, origin: Origin)
     Ok(())
 }
 
-/// Validates the definition of a service and completes it.
+/// Validates a service definition and fills in its defaults.
 pub(super) fn validate_service(
     definition: &ServiceDefinition,
     options: &config::Local,
@@ -139,7 +140,7 @@ pub(super) fn validate_service(
         Origin::File => *check != CheckDefinition::default(),
         Origin::Client => names_a_kind(check),
     });
-    if let Some(missing) = complete.iter().find_map(|check| what_is_missing(check, options)) {
+    if let Some(missing) = complete.iter().find_map(|check| incompleteness_error(check, options)) {
         return Err(invalid(missing));
     }
     if service.id.is_empty() {
@@ -172,7 +173,8 @@ pub(super) fn validate_service(
     Ok(ValidService { service, checks })
 }
 
-/// Validates the definition of a check and completes it. In configuration files an ID is enough.
+/// Validates a check definition and fills in its defaults. A check in a configuration file may have an ID instead of a
+/// name.
 pub(super) fn validate_check(
     definition: &CheckDefinition,
     options: &config::Local,
@@ -184,7 +186,7 @@ pub(super) fn validate_check(
     if !definition.status.is_empty() && !is_state(&definition.status) {
         return Err(invalid("Bad check status"));
     }
-    if let Some(missing) = what_is_missing(definition, options) {
+    if let Some(missing) = incompleteness_error(definition, options) {
         return Err(invalid(missing));
     }
     check_scripts_allowed(definition, options, origin)?;
@@ -196,12 +198,12 @@ pub(super) fn validate_check(
     Ok(check)
 }
 
-/// Returns whether a client may set this status.
+/// Returns whether `status` is one that a client may set: passing, warning or critical.
 pub(super) fn is_state(status: &str) -> bool {
     [PASSING, WARNING, CRITICAL].contains(&status)
 }
 
-/// Returns the source of a check's status, or `None` if the definition names no complete kind.
+/// Returns the source of a check's status. Returns `None` if the definition is incomplete for every kind of check.
 pub(super) fn status_source(check: &CheckDefinition, options: &config::Local) -> Option<StatusSource> {
     if !check.ttl.is_zero() {
         return Some(StatusSource::Ttl(check.ttl));
@@ -236,11 +238,11 @@ pub(super) fn status_source(check: &CheckDefinition, options: &config::Local) ->
         (CheckKind::Docker { container, command: command(check)?, shell }, COMMAND_TIMEOUT)
     };
     let timeout = if check.timeout.is_zero() { default } else { check.timeout };
-    Some(StatusSource::Run(RunPlan { kind: connecting(kind, check), interval, timeout }))
+    Some(StatusSource::Run(RunPlan { kind: with_connection_options(kind, check), interval, timeout }))
 }
 
-/// Returns a kind with what the options of its definition change about the connection.
-fn connecting(kind: CheckKind, check: &CheckDefinition) -> CheckKind {
+/// Wraps `kind` with the definition's connection options, if any of them differ from the defaults.
+fn with_connection_options(kind: CheckKind, check: &CheckDefinition) -> CheckKind {
     let options = check.options();
     let mut by = Connection::default();
     match &kind {
@@ -257,7 +259,7 @@ fn connecting(kind: CheckKind, check: &CheckDefinition) -> CheckKind {
     if by == Connection::default() { kind } else { CheckKind::Connecting { check: Box::new(kind), by } }
 }
 
-/// Returns the limit of a check's output.
+/// Returns the maximum size of a check's output in bytes.
 pub(super) fn output_bytes(check: &CheckDefinition) -> usize {
     match usize::try_from(check.options().output_max_size).unwrap_or(OUTPUT_BYTES) {
         0 => OUTPUT_BYTES,
@@ -265,8 +267,9 @@ pub(super) fn output_bytes(check: &CheckDefinition) -> usize {
     }
 }
 
-/// Returns what a definition lacks to be a check, as a sentence.
-fn what_is_missing(check: &CheckDefinition, options: &config::Local) -> Option<&'static str> {
+/// Returns an error message that describes the missing parts of a check definition, or `None` if the definition is
+/// complete.
+fn incompleteness_error(check: &CheckDefinition, options: &config::Local) -> Option<&'static str> {
     if status_source(check, options).is_some() {
         return None;
     }
@@ -278,13 +281,13 @@ fn what_is_missing(check: &CheckDefinition, options: &config::Local) -> Option<&
     })
 }
 
-/// Returns whether a definition names a kind of check, be it complete or not.
+/// Returns whether a definition specifies any kind of check, even incompletely.
 #[must_use]
 pub fn names_a_kind(check: &CheckDefinition) -> bool {
     named_kinds(check) > 0 || !check.docker_container_id.is_empty()
 }
 
-/// Returns how many kinds of check a definition names.
+/// Returns how many kinds of check a definition specifies.
 pub(super) fn named_kinds(check: &CheckDefinition) -> usize {
     let LaterKinds { alias_service, alias_node, grpc, .. } = &check.later;
     let CheckOptions { udp, h2ping, .. } = check.options();
@@ -307,7 +310,7 @@ pub(super) fn deregister_after(check: &CheckDefinition, options: &config::Local)
     (!after.is_zero()).then(|| after.max(options.min_deregister_after))
 }
 
-/// Returns the catalog's entry for a service.
+/// Builds the catalog entry for a service.
 pub(super) fn catalog_entry(node: &str, definition: ServiceDefinition) -> Service {
     let ServiceDefinition { id, name, tags, address, port, enable_tag_override, meta, mut details, .. } = definition;
     if let Ok(ip) = address.parse() {
@@ -320,7 +323,7 @@ pub(super) fn catalog_entry(node: &str, definition: ServiceDefinition) -> Servic
     Service { node, id, name, tags, address, port, enable_tag_override, meta, details, ..Service::default() }
 }
 
-/// Returns the tag under which an address of this family is listed, such as `lan_ipv4`.
+/// Returns the key of the tagged address for this network and address family, such as `lan_ipv4`.
 pub(super) fn family_tag(network: &str, address: IpAddr) -> String {
     format!("{network}_ipv{}", if address.is_ipv4() { 4 } else { 6 })
 }
@@ -345,7 +348,7 @@ fn command(check: &CheckDefinition) -> Option<Command> {
     }
 }
 
-/// Returns whether a check runs a program, on the agent's machine or in a container there.
+/// Returns whether a check runs a program on the agent's machine, either directly or in a container.
 pub(crate) fn runs_program(check: &CheckDefinition, options: &config::Local) -> bool {
     matches!(
         status_source(check, options),
@@ -353,12 +356,14 @@ pub(crate) fn runs_program(check: &CheckDefinition, options: &config::Local) -> 
     )
 }
 
-/// Records that the client of a script check had no `agent` write, so that a restart with stricter settings does not run the script.
+/// Records that a script check was registered without `agent:write`. The mark keeps the script from running if the
+/// agent restarts with stricter settings.
 pub(crate) fn mark_unprivileged(check: &mut CheckDefinition) {
     check.header.insert(UNPRIVILEGED.to_owned(), Vec::new());
 }
 
-/// Returns an error if the check runs a program and this agent does not allow that for its origin.
+/// Returns an error if the check runs a program but is not allowed to. The agent's settings decide this by the check's
+/// origin (a file or a client).
 fn check_scripts_allowed(check: &CheckDefinition, options: &config::Local, origin: Origin) -> Result<(), Error> {
     match (origin, options.api_scripts) {
         _ if !runs_program(check, options) => Ok(()),
@@ -434,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn weights_are_those_of_dns() {
+    fn weights_must_be_valid_for_dns() {
         for (passing, warning, is_valid) in
             [(1, 0, true), (65_535, 1, true), (0, 1, false), (1, -1, false), (1, 65_536, false)]
         {
@@ -471,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn files_may_leave_out_a_name_but_no_part_of_a_check() {
+    fn file_definitions_may_omit_the_name_but_must_be_complete() {
         let options = config::Local::default();
         let refused = |service: &str, check: CheckDefinition| {
             let checks = vec![CheckDefinition::default(), check];
@@ -492,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn later_kinds_are_checks_too() {
+    fn alias_and_grpc_checks_are_recognized() {
         let options = config::Local::default();
         let of = |later: LaterKinds| CheckDefinition { later, interval: seconds(10), ..named("a") };
         let alias = of(LaterKinds { alias_service: "db".into(), ..LaterKinds::default() });
@@ -506,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_and_files_are_refused_a_check_that_cannot_be_run() {
+    fn incomplete_check_is_rejected_from_clients_and_files() {
         let options = config::Local::default();
         let of = |check: CheckDefinition| {
             let service =
@@ -529,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn options_change_the_connection_and_are_no_header_fields() {
+    fn options_configure_the_connection_and_are_not_sent_as_headers() {
         let check = |options: &CheckOptions, check: CheckDefinition| {
             let mut check = CheckDefinition { interval: seconds(10), ..check };
             check.set_options(options);
@@ -588,7 +593,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_refused_where_scripts_are_disabled() {
+    fn commands_are_rejected_if_scripts_are_disabled() {
         let options = config::Local { script_checks: false, ..config::Local::default() };
         let script = CheckDefinition { script: "true".into(), interval: seconds(5), ..named("a") };
         let docker = CheckDefinition { docker_container_id: "c".into(), ..script.clone() };
@@ -626,7 +631,7 @@ mod tests {
     }
 
     #[test]
-    fn definitions_have_a_limit() {
+    fn definition_size_is_limited() {
         let notes = |bytes| CheckDefinition { ttl: seconds(1), notes: "x".repeat(bytes), ..named("a") };
         let options = config::Local::default();
         assert!(validate_check(&notes(DEFINITION_BYTES - 1_000), &options, Origin::Client).is_ok());

@@ -1,4 +1,4 @@
-//! Events of services and checks that operators may want to know about.
+//! Service and check events that the agent logs for operators.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use crate::disk::state_file::Unreadable;
 use crate::log_text::redact;
 use crate::time::Duration;
 
-/// The most bytes of a check's output that the text of an event has.
+/// The maximum number of bytes of check output in an event's message.
 const REASON_BYTES: usize = 512;
 
 /// An event that concerns a service or a check of this agent.
@@ -18,73 +18,75 @@ const REASON_BYTES: usize = 512;
 pub enum RegistrationEvent {
     /// The status of a check has changed.
     Changed {
-        /// ID of the check.
+        /// The ID of the check.
         check: String,
         /// The new status.
         status: String,
-        /// The output that goes with it.
+        /// The check's new output.
         output: String,
     },
-    /// Maintenance mode of a service or of the node has begun or ended.
+    /// A service or the node has entered or left maintenance mode.
     Maintenance {
-        /// ID of the service; empty for the node.
+        /// The ID of the service, or an empty string for the node.
         service: String,
-        /// Whether it has begun.
+        /// Whether maintenance mode was entered rather than left.
         enabled: bool,
     },
-    /// The catalog has something as it is registered here.
+    /// A service or check was synced to the catalog.
     Synced {
-        /// What it has.
+        /// A description of the service or check.
         what: String,
-        /// Whether it was registered; otherwise it was deregistered.
+        /// Whether the item was registered rather than deregistered.
         registered: bool,
     },
-    /// A definition names more than one kind of check. The first one counts.
+    /// A definition specifies more than one kind of check. Only the first kind is used.
     SeveralKinds {
-        /// ID of the check.
+        /// The ID of the check.
         check: String,
     },
-    /// A service is deregistered, as one of its checks was critical for too long.
+    /// A service was deregistered because one of its checks was critical for too long.
     Reaped {
-        /// ID of the service.
+        /// The ID of the service.
         service: String,
-        /// ID of the check.
+        /// The ID of the check.
         check: String,
     },
-    /// A definition in the configuration files or in a state file cannot be registered, and is skipped.
+    /// The agent skipped a definition that cannot be registered. The definition came from a configuration file or a
+    /// state file.
     Skipped {
-        /// What is skipped.
+        /// A description of the skipped definition.
         what: String,
         /// The reason.
         error: Error,
     },
-    /// A state file cannot be read, and is left alone.
+    /// A state file cannot be read. The file is left unchanged.
     Unreadable {
-        /// Name of the file.
+        /// The name of the file.
         file: FileName,
         /// The reason.
         reason: Unreadable,
     },
-    /// A persisted check is deleted, as its service is not registered any more.
+    /// A persisted check was deleted because its service is no longer registered.
     Orphan {
-        /// ID of the check.
+        /// The ID of the check.
         check: String,
     },
-    /// The servers refused to register or deregister something. The next comparison leads to another attempt.
+    /// The servers rejected a registration or deregistration. The write is retried after the next comparison with the
+    /// catalog.
     Refused {
-        /// What they refused.
+        /// A description of the rejected item.
         what: String,
         /// The reason.
         error: Error,
         /// The time until the next attempt.
         retry_in: Duration,
     },
-    /// Anti-entropy fails. It retries until it succeeds.
+    /// Anti-entropy has failed, and will retry until it succeeds.
     ServersUnreachable {
         /// The reason.
         error: Error,
     },
-    /// Anti-entropy succeeds again.
+    /// Anti-entropy has recovered from a failure.
     ServersReachable,
 }
 
@@ -122,8 +124,8 @@ impl fmt::Display for RegistrationEvent {
             Self::SeveralKinds { check } => {
                 write!(
                     f,
-                    "check '{check}' defines more than one check type; using the first of TTL, alias, HTTP, TCP, gRPC \
-                     and script"
+                    "check '{check}' defines more than one check type; using the first one in this order: TTL, alias, \
+                     HTTP, TCP, gRPC, UDP, H2 ping, Docker, script"
                 )
             }
             Self::Reaped { service, check } => {

@@ -1,7 +1,7 @@
-//! Evidence that a check passes: the time of the observation behind its latest result.
+//! Tracks when each check was last observed to pass.
 //!
-//! The status of a check can be older than a restart of its service. A health-gated rollout therefore needs a result that was
-//! observed after the restart.
+//! A check's status can be older than the last restart of its service. A rollout that waits for a healthy service
+//! therefore needs a result from after the restart.
 
 use super::Registrations;
 use super::definition::StatusSource;
@@ -9,17 +9,19 @@ use super::sync::Item;
 use crate::api::health::PASSING;
 use crate::time::Instant;
 
-/// The times of a check's observations.
+/// The times at which a check was last run and last seen passing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Evidence {
-    /// The start of the latest run.
+    /// The start time of the most recent run.
     pub(super) run_started: Option<Instant>,
-    /// The start of the run, or the arrival of the update, that gave the latest result. `None` unless that result was passing.
+    /// The time of the latest result, or `None` if that result was not passing. A run's result is dated to the start of
+    /// the run. A TTL update is dated to its arrival.
     passed_at: Option<Instant>,
 }
 
 impl Evidence {
-    /// Records a result. A result counts here even if the status changes only after several such results.
+    /// Records a result. The result is recorded even if the check needs more consecutive results before its status
+    /// changes.
     pub(super) fn record(&mut self, status: &str, observed_at: Option<Instant>) {
         self.passed_at = observed_at.filter(|_| status == PASSING);
     }
@@ -31,18 +33,19 @@ impl Registrations {
         self.registry.checks_of(service_id).next().is_some()
     }
 
-    /// Returns why the service with this ID is not known to be healthy after `since`, or `None` if it is.
+    /// Returns the reason why the service does not count as healthy yet. Returns `None` if the service is known to have
+    /// been healthy after `since`.
     pub(crate) fn obstacle_to_health(&self, service_id: &str, since: Instant) -> Option<String> {
         self.registry.checks_of(service_id).find_map(|id| {
             let check = self.registry.check(id)?;
-            // An alias check observes nothing itself.
+            // An alias check has no observations of its own, so it always counts as fresh.
             let is_fresh = matches!(check.source, StatusSource::Alias(_)) || check.evidence.passed_at > Some(since);
             if check.entry.status != PASSING {
                 Some(format!("the check {id:?} is {}", check.entry.status))
             } else if !is_fresh {
                 Some(format!("the check {id:?} has not passed since the command ended"))
             } else if self.sync.is_unconfirmed(&Item::Check(id.clone())) {
-                // Until then, clients of the service do not use this instance.
+                // Clients of the service do not use this instance until the catalog has the passing status.
                 Some(format!("the check {id:?} passes, but the servers have not accepted its status"))
             } else {
                 None

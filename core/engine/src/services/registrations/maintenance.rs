@@ -1,20 +1,21 @@
-//! Maintenance mode of services and nodes: a check that is critical as long as it exists.
+//! Maintenance mode for services and nodes. It is implemented as a check that is critical for as long as it exists.
 
 use super::definition::StatusSource;
 use super::evidence::Evidence;
 use super::persisted::{PersistedCheck, StateFileChange, persist_check};
 use super::register::InitialStatus;
 use super::registry::{Check, Origin};
-use super::repeats::Repeats;
+use super::repeats::Thresholds;
 use super::{RegistrationEvent, Registrations};
 use crate::api::health::CRITICAL;
 use crate::api::{Error, catalog};
 use crate::services::check_run::OUTPUT_BYTES;
 use crate::time::Instant;
 
-/// ID of the check that exists while the node is in maintenance mode.
+/// The ID of the node's maintenance check. The check exists only while the node is in maintenance mode.
 pub const NODE_MAINTENANCE: &str = "_node_maintenance";
-/// Prefix of the ID of the check that exists while a service is in maintenance mode. The ID of the service follows.
+/// The ID prefix of a service's maintenance check. The service ID follows the prefix. The check exists only while the
+/// service is in maintenance mode.
 pub const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
 
 const NODE_NAME: &str = "Node Maintenance Mode";
@@ -25,11 +26,11 @@ const SERVICE_REASON: &str =
     "Maintenance mode is enabled for this service, but no reason was provided. This is a default message.";
 
 impl Registrations {
-    /// Switches maintenance mode of a service on or off. If it is so already, nothing changes, not even the reason.
-    /// Returns the state files to write.
+    /// Enables or disables maintenance mode for a service, and returns the state files to write. If the mode is already
+    /// enabled, the existing reason is kept.
     ///
     /// # Errors
-    /// If the service does not exist, or there are too many checks.
+    /// Fails if the service does not exist or there are too many checks.
     pub fn set_service_maintenance(
         &mut self,
         now: Instant,
@@ -46,11 +47,11 @@ impl Registrations {
         self.set_maintenance(now, service, enable, (reason, token))
     }
 
-    /// Switches maintenance mode of the node on or off. If it is so already, nothing changes, not even the reason.
-    /// Returns the state files to write.
+    /// Enables or disables maintenance mode for the node, and returns the state files to write. If the mode is already
+    /// enabled, the existing reason is kept.
     ///
     /// # Errors
-    /// If there are too many checks.
+    /// Fails if there are too many checks.
     pub fn set_node_maintenance(
         &mut self,
         now: Instant,
@@ -69,23 +70,23 @@ impl Registrations {
     ) -> Result<Vec<StateFileChange>, Error> {
         let id = id_of(service);
         if enable && self.registry.check(&id).is_some_and(|check| check.source != StatusSource::Maintenance) {
-            // An ordinary check has taken the ID. The state file of maintenance mode overwrites the file of that check.
+            // An ordinary check is using the ID, so remove it. The maintenance state file overwrites that check's file.
             self.remove_check(&id);
         }
         match (enable, self.registry.check(&id)) {
-            // The disk may have had no room for it when it was switched.
+            // Write the file again, because the disk may have been full when the mode was enabled.
             (true, Some(check)) => {
                 let (service, reason, token) = (service.to_owned(), check.entry.notes.clone(), check.token.clone());
                 Ok(vec![persist_check(&id, &PersistedCheck::Maintenance { service, reason, token })])
             }
-            // To remove its file takes no room.
+            // No retry is needed here, because deleting the file works even on a full disk.
             (false, None) => Ok(Vec::new()),
             (false, Some(_)) => {
                 self.notify(RegistrationEvent::Maintenance { service: service.to_owned(), enabled: false });
                 Ok(self.remove_check(&id))
             }
             (true, None) => {
-                self.has_room_for_checks(1)?;
+                self.check_capacity_for_checks(1)?;
                 self.notify(RegistrationEvent::Maintenance { service: service.to_owned(), enabled: true });
                 self.put_maintenance(now, service, reason, token);
                 let (service, reason, token) = (service.to_owned(), reason.to_owned(), token.to_owned());
@@ -94,7 +95,7 @@ impl Registrations {
         }
     }
 
-    /// Adds the maintenance check of a service or, with an empty ID, of the node.
+    /// Adds the maintenance check for a service, or for the node if `service` is empty.
     pub(super) fn put_maintenance(&mut self, now: Instant, service: &str, reason: &str, token: &str) {
         let (name, default) =
             if service.is_empty() { (NODE_NAME, NODE_REASON) } else { (SERVICE_NAME, SERVICE_REASON) };
@@ -117,16 +118,16 @@ impl Registrations {
             persisted_at: None,
             is_persisted: false,
             output_bytes: OUTPUT_BYTES,
-            repeats: Repeats::default(),
+            repeats: Thresholds::default(),
             evidence: Evidence::default(),
             awaits_first_result: false,
-            is_told: true,
+            is_status_reported: true,
         };
         self.begin_check(now, check, InitialStatus::KeepResult);
     }
 }
 
-/// Returns the ID of the maintenance check of a service or, with an empty ID, of the node.
+/// Returns the ID of the maintenance check for a service, or for the node if `service` is empty.
 pub(crate) fn id_of(service: &str) -> String {
     if service.is_empty() { NODE_MAINTENANCE.to_owned() } else { format!("{SERVICE_MAINTENANCE}{service}") }
 }

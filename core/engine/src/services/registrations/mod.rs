@@ -1,18 +1,18 @@
-//! Registrations: the services and checks of this agent, their states, and the anti-entropy that keeps the catalog in
-//! line with them.
+//! The services and checks that are registered with this agent, and the state of those checks. This module also
+//! implements anti-entropy, which keeps the catalog in sync with the local registrations.
 //!
-//! [`Registrations`] is a state machine without I/O that knows nothing of the agent around it.
+//! [`Registrations`] is a state machine that does no I/O and does not depend on the rest of the agent.
 //!
 //! | input | method |
 //! |---|---|
-//! | a change by a client | [`Registrations::register_service`] and others. A change takes effect at once. It returns the state files to write ([`StateFileChange`]); the client gets its answer when they are on disk |
+//! | a change by a client | [`Registrations::register_service`] and others. The change takes effect immediately. The method returns the state files to write ([`StateFileChange`]), and the client gets its response once they are on disk |
 //! | the result of a check run | [`Registrations::handle_check_result`] |
-//! | the reply of the servers | [`Registrations::handle_answer`] |
-//! | states that are on disk | [`Registrations::handle_states_persisted`] |
+//! | a reply from the servers | [`Registrations::handle_answer`] |
+//! | confirmation that check states are on disk | [`Registrations::handle_states_persisted`] |
 //! | time | [`Registrations::handle_timeout`] |
 //! | the end of a batch of inputs | [`Registrations::close_batch`] |
 //!
-//! [`Registrations::poll_output`] returns what the machine wants done.
+//! [`Registrations::poll_output`] returns the actions for the agent to perform.
 //!
 //! | file | subject |
 //! |---|---|
@@ -20,16 +20,16 @@
 //! | `registry.rs` | the registered services and checks |
 //! | `register.rs` | registration and deregistration |
 //! | `maintenance.rs` | maintenance mode |
-//! | `repeats.rs` | results that count only when they are repeated |
-//! | `evidence.rs` | when a passing result was observed |
-//! | `reload.rs` | new definitions in the configuration files |
-//! | `restore.rs`, `persisted.rs` | state files, and what a restart takes from them |
-//! | `state.rs` | states of checks: updates, results, expired TTLs, services that stay critical |
-//! | `alias.rs`, `other_nodes.rs` | checks that have the health of something else |
-//! | `schedule.rs` | when checks run and expire |
-//! | `check_status.rs` | status and output that follow from a result |
+//! | `repeats.rs` | thresholds of consecutive results before a status changes |
+//! | `evidence.rs` | the times at which passing results were observed |
+//! | `reload.rs` | reloading the definitions in the configuration files |
+//! | `restore.rs`, `persisted.rs` | state files, and restoring from them after a restart |
+//! | `state.rs` | check states: updates, results, expired TTLs and services that stay critical |
+//! | `alias.rs`, `other_nodes.rs` | alias checks, which mirror the health of a service or node |
+//! | `schedule.rs` | the times at which checks run and expire |
+//! | `check_status.rs` | conversion of a check result into a status and output |
 //! | `sync.rs`, `compare.rs` | anti-entropy |
-//! | `tokens.rs` | the token that acts for a service or check |
+//! | `tokens.rs` | the choice of ACL token for a service or check |
 
 mod alias;
 mod check_status;
@@ -79,23 +79,23 @@ use sync::Sync;
 pub(crate) use sync::is_same_id;
 use tokens::Tokens;
 
-/// An action that the registrations ask of the agent around them.
+/// An action that `Registrations` asks the agent to perform.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RegistrationsOutput {
     /// Runs a check. The result goes to [`Registrations::handle_check_result`].
     RunCheck(CheckRun),
-    /// Ends a check run, whose result is not needed any more.
+    /// Cancels a check run whose result is no longer needed.
     CancelCheck(CheckRunId),
     /// Sends a request to the servers. The reply goes to [`Registrations::handle_answer`].
     Ask {
-        /// Number of the request.
+        /// The number that identifies the request.
         number: u64,
-        /// Token of the request; empty for the agent's own.
+        /// The ACL token for the request, or an empty string to use the agent's own token.
         token: String,
         /// The request.
         request: Box<api::Request>,
     },
-    /// Writes the states of checks. [`Registrations::handle_states_persisted`] confirms that they are on disk.
+    /// Persists check states. [`Registrations::handle_states_persisted`] confirms that they are on disk.
     PersistStates(Vec<StateFileChange>),
     /// Writes state files without confirmation.
     Persist(Vec<StateFileChange>),
@@ -103,28 +103,28 @@ pub enum RegistrationsOutput {
     Tell(RegistrationEvent),
 }
 
-/// Services and checks that are registered with this agent.
+/// The services and checks that are registered with this agent.
 #[derive(Debug)]
 pub struct Registrations {
     options: config::Local,
     /// The node's entry in the catalog.
     node: Node,
-    /// The node's row as the last comparison has read it.
+    /// The node's catalog row, as read by the last comparison with the catalog.
     catalog_node: Option<Arc<Node>>,
     tokens: Tokens,
-    /// Whether rules for agents, nodes and the agent's own services are enforced.
+    /// Whether ACL rules are enforced for agents, nodes and the agent's own services.
     enforces_rules: bool,
     registry: Registry,
     schedule: Schedule,
     sync: Sync,
     rng: Rng,
-    /// When the agent started, on its own clock and as time since 1970, if it knows that.
+    /// The agent's start time, both as a monotonic instant and as Unix time. `None` if the wall-clock time is unknown.
     started: Option<(Instant, Duration)>,
-    /// IDs of the checks whose state files are out of date.
+    /// The IDs of the checks whose state files are out of date.
     unsaved_states: BTreeSet<String>,
     /// Whether state files are being written.
     is_persisting: bool,
-    /// Whether anything has changed on which alias checks depend.
+    /// Whether the alias checks must be recomputed because their inputs may have changed.
     are_aliases_stale: bool,
     other_nodes: OtherNodes,
     /// Whether anti-entropy is paused.
@@ -133,7 +133,7 @@ pub struct Registrations {
 }
 
 impl Registrations {
-    /// Restores the registrations when an agent starts: from its configuration files, and from its state files.
+    /// Restores the registrations from the configuration and the state files when the agent starts.
     #[must_use]
     pub fn new(config: &Config, files: &BTreeMap<FileName, Bytes>, rng: Rng, now: Instant) -> Self {
         let mut options = config.local.clone();
@@ -177,24 +177,27 @@ impl Registrations {
         self.registry.counts()
     }
 
-    /// Returns whether the catalog is known to agree with the registrations, and no request is open.
+    /// Returns whether the catalog is known to match the registrations and no request is pending.
     #[must_use]
     pub fn is_in_sync(&self) -> bool {
         self.sync.is_settled()
     }
 
-    /// Returns the cause of a refusal by the servers that keeps the catalog out of sync, if there is one.
+    /// Returns the reason why the servers rejected a write. Returns `None` unless a rejection is keeping the catalog
+    /// out of sync.
     #[must_use]
     pub fn sync_failure(&self) -> Option<Arc<str>> {
         self.sync.failure()
     }
 
-    /// Sets the number of agents in the cluster. The more there are, the less often each one compares everything.
+    /// Sets the number of agents in the cluster. Full comparisons with the catalog are less frequent in larger
+    /// clusters.
     pub fn note_cluster(&mut self, agents: usize) {
         self.sync.note_cluster(agents);
     }
 
-    /// Makes anti-entropy retry soon after a failure, as a leader is known again or, on a client agent, a server.
+    /// Schedules an earlier retry of a failed sync. Called when a leader becomes known, or when a client agent finds a
+    /// server.
     pub fn handle_new_leader(&mut self, now: Instant) {
         self.sync.handle_new_leader(now, &mut self.rng);
     }
@@ -211,22 +214,23 @@ impl Registrations {
         self.registry.check(id).map(|check| &check.entry)
     }
 
-    /// Returns the services whose ID is the same for the catalog, which ignores case.
+    /// Returns the services whose ID matches `id`. IDs are compared case-insensitively, as in the catalog.
     pub(crate) fn services_like(&self, id: &str) -> impl Iterator<Item = &Service> {
         self.registry.services_like(id).map(|service| &service.entry)
     }
 
-    /// Returns the checks whose ID is the same for the catalog, which ignores case.
+    /// Returns the checks whose ID matches `id`. IDs are compared case-insensitively, as in the catalog.
     pub(crate) fn checks_like(&self, id: &str) -> impl Iterator<Item = &Check> {
         self.registry.checks_like(id).map(|check| &check.entry)
     }
 
-    /// Takes the agent's current tokens, which stand in for services and checks that have none.
+    /// Updates the fallback tokens from the agent's ACL settings. They are used for services and checks that have no
+    /// token.
     pub(crate) fn follow_tokens(&mut self, acl: &config::Acl) {
         self.tokens.update(acl);
     }
 
-    /// Schedules a comparison with the catalog, which a restore has replaced.
+    /// Schedules a comparison with the catalog, because a snapshot restore has replaced the catalog.
     pub(crate) fn handle_restore(&mut self, now: Instant) {
         self.sync.handle_restore(now, &mut self.rng);
     }
@@ -236,7 +240,7 @@ impl Registrations {
         self.sync.handle_new_token(now);
     }
 
-    /// Replaces the node's metadata, and compares with the catalog at once if it has changed.
+    /// Replaces the node's metadata. If the metadata changed, schedules an immediate comparison with the catalog.
     pub fn set_node_meta(&mut self, now: Instant, meta: &api::catalog::Meta) {
         if self.node.meta != *meta {
             self.node.meta.clone_from(meta);
@@ -245,12 +249,13 @@ impl Registrations {
         }
     }
 
-    /// Pauses or resumes anti-entropy. It pauses when the agent is about to leave, or may be a clone.
+    /// Pauses or resumes anti-entropy. The agent pauses anti-entropy before it leaves the cluster, and while it
+    /// suspects that it is a clone of another agent.
     pub const fn set_silent(&mut self, silent: bool) {
         self.is_sync_paused = silent || self.options.sync_interval.is_zero();
     }
 
-    /// Does everything whose time has come.
+    /// Handles all scheduled events that are due.
     pub fn handle_timeout(&mut self, now: Instant) {
         while let Some(due) = self.schedule.pop_due(now) {
             match due {
@@ -263,19 +268,20 @@ impl Registrations {
         }
     }
 
-    /// Takes the steps that all inputs of a batch lead to together.
+    /// Does the work that is deferred to the end of a batch of inputs: starts check runs, updates aliases, persists
+    /// states and syncs the catalog.
     pub fn close_batch(&mut self, now: Instant) {
         self.start_check_runs(now);
         self.update_aliases(now);
         self.persist_states();
         if !self.is_sync_paused {
             self.sync_catalog(now);
-            self.ask_about_other_nodes(now);
+            self.query_other_nodes(now);
         }
     }
 
-    /// Returns when to call [`handle_timeout`](Self::handle_timeout) and [`close_batch`](Self::close_batch) next if
-    /// nothing else happens.
+    /// Returns the next deadline. Unless another input arrives first, call [`handle_timeout`](Self::handle_timeout) and
+    /// [`close_batch`](Self::close_batch) at that time.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let sync = self.sync.poll_timeout();
@@ -296,7 +302,7 @@ impl Registrations {
         self.outputs.push_back(RegistrationsOutput::Tell(event));
     }
 
-    /// Returns the time since 1970, if the agent knows it.
+    /// Returns the current Unix time, if the agent knows it.
     fn time_of_day(&self, now: Instant) -> Option<Duration> {
         self.started.map(|(started, time)| time + now.since(started))
     }
@@ -304,7 +310,7 @@ impl Registrations {
     /// Checks the invariants, for tests and simulations.
     ///
     /// # Panics
-    /// If an invariant does not hold.
+    /// Panics if an invariant does not hold.
     pub fn assert_invariants(&self) {
         self.registry.assert_invariants();
         self.sync.assert_invariants();

@@ -1,4 +1,4 @@
-//! The health of other nodes, which the servers are asked about as long as alias checks stand for it.
+//! Watches the health of other nodes for alias checks, using blocking queries to the servers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,32 +11,32 @@ use crate::api::{Consistency, Error, ReadOptions, Reply, Response, health};
 use crate::id::Index;
 use crate::time::{Duration, Instant};
 
-/// How long the servers wait for a change before they answer anyway.
+/// The maximum duration of a blocking query.
 const WAIT: Duration = Duration::from_secs(60);
 
-/// Shortest time between two questions about a node, and that after a failure.
+/// The minimum interval between two queries about a node, and the retry delay after a failure.
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
-/// Time after which a question without an answer is asked again.
+/// The timeout of a query. If no reply arrives within this time, the query is sent again.
 const TIMEOUT: Duration = WAIT.saturating_mul(2);
 
-/// What is known of another node.
+/// The last known state of another node.
 #[derive(Debug)]
 pub(super) struct OtherNode {
-    /// Its checks and its services, or why they are not known.
+    /// The node's checks and services, or the error that prevented reading them.
     pub(super) health: Result<(Vec<Arc<Check>>, Option<NodeServices>), Error>,
-    /// Index of the checks, from which on a change is news.
+    /// The index returned by the last read of the checks. The next query blocks on this index.
     index: Index,
-    /// Checks whose services are still asked for.
+    /// The checks that have been read. They are held here until the query for the services returns.
     checks: Option<Vec<Arc<Check>>>,
-    /// Number of the open question.
+    /// The number of the pending request.
     asked: Option<u64>,
-    /// When to ask next.
+    /// The time of the next query.
     due: Instant,
 }
 
-/// Other nodes by their names in lower case, and by the token that reads them.
+/// The watched nodes. Each key holds the node's lowercase name and the token that is used to read the node.
 #[derive(Debug, Default)]
 pub(super) struct OtherNodes(BTreeMap<(String, String), OtherNode>);
 
@@ -51,8 +51,9 @@ impl OtherNodes {
 }
 
 impl Registrations {
-    /// Asks about the nodes that alias checks stand for, and forgets all others.
-    pub(super) fn ask_about_other_nodes(&mut self, now: Instant) {
+    /// Sends the queries that are due. The queries watch the nodes that alias checks refer to. Stops watching a node
+    /// when no alias check refers to it any more.
+    pub(super) fn query_other_nodes(&mut self, now: Instant) {
         if self.registry.counts().aliases == 0 && self.other_nodes.0.is_empty() {
             return;
         }
@@ -82,7 +83,8 @@ impl Registrations {
         }
     }
 
-    /// Takes the answer to a question about another node. Returns it if it belongs to another question.
+    /// Handles the reply to a query about another node. Returns the reply unchanged if it belongs to a different
+    /// request.
     pub(super) fn handle_other_node(&mut self, now: Instant, number: u64, reply: Reply) -> Option<Reply> {
         let asked = self.other_nodes.0.iter_mut().find(|(_, node)| node.asked == Some(number));
         let Some((key, node)) = asked else { return Some(reply) };
@@ -90,9 +92,9 @@ impl Registrations {
         let failure = match reply {
             Ok(Response::Checks(read)) => {
                 node.checks = Some(read.value);
-                // A server that was restored may have a lower one.
+                // The index can go backwards after a snapshot restore.
                 node.index = if read.meta.index < node.index { Index(0) } else { read.meta.index };
-                // That a service is gone shows in none of the checks.
+                // The checks do not show whether a service exists, so read the services too.
                 let read = ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
                 let ((name, token), next) = (key.clone(), self.sync.next_number());
                 node.asked = Some(next);

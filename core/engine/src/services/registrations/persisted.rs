@@ -1,6 +1,6 @@
-//! State files of registrations, each of which is small (see [`crate::state_file`]).
+//! The small state files in which registrations are persisted (see [`crate::state_file`]).
 //!
-//! | below `agent/` | content |
+//! | path under `agent/` | content |
 //! |---|---|
 //! | `services/<hash of the ID>` | a service |
 //! | `checks/<hash of the ID>` | a check, or maintenance mode |
@@ -17,12 +17,12 @@ pub(super) const SERVICES: &str = "services/";
 pub(super) const CHECKS: &str = "checks/";
 pub(super) const STATES: &str = "states/";
 
-/// A change of a state file.
+/// A write or deletion of a state file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StateFileChange {
-    /// Name of the file below [`FOLDER`](crate::state_file::FOLDER).
+    /// The name of the file, relative to [`FOLDER`](crate::state_file::FOLDER).
     pub name: String,
-    /// New content of the file; `None` to delete it.
+    /// The new content of the file, or `None` to delete the file.
     pub content: Option<Vec<u8>>,
 }
 
@@ -33,12 +33,12 @@ pub(super) enum PersistedCheck {
     Defined(Box<CheckDefinition>),
     /// Maintenance mode of the node or of a service.
     Maintenance {
-        /// ID of the service; empty for the node.
+        /// The ID of the service, or an empty string for the node.
         service: String,
         reason: String,
         token: String,
     },
-    /// A check of a kind that format version 1 does not have.
+    /// A check of a newer kind, which format version 1 did not have.
     OfLaterKind(Box<CheckDefinition>, LaterKinds),
 }
 
@@ -52,19 +52,19 @@ impl PersistedCheck {
     }
 }
 
-/// The latest update of a TTL check, in a state file.
+/// The latest update of a TTL check, as stored in a state file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PersistedState {
-    /// ID of the check.
+    /// The ID of the check.
     pub(super) id: String,
     pub(super) status: String,
     pub(super) output: String,
-    /// When the TTL expires, as time since 1970; `None` if the agent did not know the time.
+    /// The Unix time at which the TTL expires, or `None` if the agent did not know the wall-clock time.
     pub(super) until: Option<Duration>,
 }
 
-/// Returns the name of the file for an ID, which may be any text of any length. To find two IDs with the same hash
-/// would take decades.
+/// Returns the file name for an ID. The name is a hash, because an ID can be any text of any length. Finding a hash
+/// collision would take decades.
 pub(super) fn file_name(folder: &str, id: &str) -> String {
     format!("{folder}{}", Uuid::new_v5(&Uuid::NAMESPACE_OID, id.as_bytes()).simple())
 }
@@ -100,22 +100,22 @@ mod tests {
             let hash = name.strip_prefix(SERVICES).unwrap();
             assert!(hash.len() == 32 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()), "{name}");
         }
-        // Files of previous runs must be found again.
+        // The names must stay stable so that files from earlier runs are found.
         assert_eq!(file_name(CHECKS, "web"), "checks/e8cd958e66455478bdcf1cd19353ac12");
     }
 
     #[test]
-    fn services_are_those_of_version_1() {
+    fn service_format_matches_version_1() {
         assert_same::<ServiceDefinition>(include_str!("../../../samples/state-1/services.txt"));
     }
 
     #[test]
-    fn checks_are_those_of_version_1() {
+    fn check_format_matches_version_1() {
         assert_same::<PersistedCheck>(include_str!("../../../samples/state-1/checks.txt"));
     }
 
     #[test]
-    fn states_are_those_of_version_1() {
+    fn state_format_matches_version_1() {
         assert_same::<PersistedState>(include_str!("../../../samples/state-1/states.txt"));
     }
 }

@@ -6,7 +6,7 @@ use super::persisted::{
     CHECKS, PersistedCheck, SERVICES, STATES, StateFileChange, delete, persist_check, persist_service,
 };
 use super::registry::{Check, Origin, Service};
-use super::repeats::Repeats;
+use super::repeats::Thresholds;
 use super::schedule::Due;
 use super::sync::{Deregistered, Item, is_same_id};
 use super::{RegistrationEvent, Registrations, RegistrationsOutput};
@@ -16,28 +16,30 @@ use crate::api::{Error, catalog};
 use crate::error::Busy;
 use crate::time::{Duration, Instant};
 
-/// Initial status of a check that is registered again.
+/// The policy for choosing a check's initial status when the check is registered again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum InitialStatus {
-    /// Keeps an updated or measured status; otherwise takes that of the new definition.
+    /// Keeps the old status if it came from an update or a run. Otherwise uses the status in the new definition.
     KeepResult,
-    /// Keeps the status in any case.
+    /// Always keeps the old status.
     KeepAny,
 }
 
 impl Registrations {
-    /// Registers a service with its checks, in place of an older one with the same ID. Checks of the older one that the
-    /// definition does not name stay, and those that it names keep their status. Returns the state files to write.
+    /// Registers a service and its checks, replacing any service with the same ID. An existing check stays registered
+    /// even if the definition omits it. If the definition includes an existing check, that check keeps its status.
+    /// Returns the state files to write.
     ///
     /// # Errors
-    /// [`Error::BadDefinition`], or [`Error::Busy`] if there are too many services or checks.
+    /// Returns [`Error::BadDefinition`] if the definition is invalid, or [`Error::Busy`] if there are too many services
+    /// or checks.
     pub fn register_service(
         &mut self,
         now: Instant,
         definition: &ServiceDefinition,
     ) -> Result<Vec<StateFileChange>, Error> {
         let valid = validate_service(definition, &self.options, Origin::Client)?;
-        self.has_room(&valid)?;
+        self.check_capacity(&valid)?;
         let mut changes = vec![persist_service(&valid.service)];
         for check in &valid.checks {
             changes.push(persist_check(&check.id, &PersistedCheck::defined(check.clone())));
@@ -46,16 +48,16 @@ impl Registrations {
         Ok(changes)
     }
 
-    /// Returns the checks that a client's definition of a service would register, with their IDs filled in. An invalid definition
-    /// registers none.
+    /// Returns the checks that a client's service definition would register, with their IDs filled in. Returns an empty
+    /// list if the definition is invalid.
     pub(crate) fn checks_defined_by(&self, definition: &ServiceDefinition) -> Vec<CheckDefinition> {
         validate_service(definition, &self.options, Origin::Client).map(|valid| valid.checks).unwrap_or_default()
     }
 
-    /// Registers a service, and deregisters those of its checks that the definition does not have. Maintenance mode stays.
+    /// Registers a service and deregisters any of its checks that the definition omits. Maintenance mode is preserved.
     ///
     /// # Errors
-    /// As [`register_service`](Self::register_service).
+    /// Fails in the same cases as [`register_service`](Self::register_service).
     pub fn replace_service(
         &mut self,
         now: Instant,
@@ -72,11 +74,11 @@ impl Registrations {
         Ok(changes)
     }
 
-    /// Deregisters a service with its checks, here and in the catalog. Unknown services are no error: the catalog may
-    /// still have them. Returns the state files to delete.
+    /// Deregisters a service and its checks, both locally and in the catalog. An unknown service is not an error,
+    /// because the catalog may still have it. Returns the state files to delete.
     ///
     /// # Errors
-    /// If the ID is empty.
+    /// Fails if the ID is empty.
     pub fn deregister_service(&mut self, id: &str) -> Result<Vec<StateFileChange>, Error> {
         if id.is_empty() {
             return Err(Error::MissingServiceId);
@@ -84,10 +86,11 @@ impl Registrations {
         Ok(self.remove_service(id))
     }
 
-    /// Registers a check, in place of an older one with the same ID. Returns the state files to write.
+    /// Registers a check, replacing any check with the same ID. Returns the state files to write.
     ///
     /// # Errors
-    /// [`Error::BadDefinition`], [`Error::NoSuchService`], or [`Error::Busy`] if there are too many checks.
+    /// Returns [`Error::BadDefinition`] if the definition is invalid, [`Error::NoSuchService`] if its service is not
+    /// registered, or [`Error::Busy`] if there are too many checks.
     pub fn register_check(
         &mut self,
         now: Instant,
@@ -98,18 +101,18 @@ impl Registrations {
             return Err(Error::NoSuchService(check.service_id));
         }
         if self.registry.check(&check.id).is_none() {
-            self.has_room_for_checks(1)?;
+            self.check_capacity_for_checks(1)?;
         }
         let changes = vec![persist_check(&check.id, &PersistedCheck::defined(check.clone()))];
         self.put_check(now, check, Origin::Client, InitialStatus::KeepResult);
         Ok(changes)
     }
 
-    /// Deregisters a check, here and in the catalog. Unknown checks are no error: the catalog may still have them.
-    /// Returns the state files to delete.
+    /// Deregisters a check, both locally and in the catalog. An unknown check is not an error, because the catalog may
+    /// still have it. Returns the state files to delete.
     ///
     /// # Errors
-    /// If the ID is empty.
+    /// Fails if the ID is empty.
     pub fn deregister_check(&mut self, id: &str) -> Result<Vec<StateFileChange>, Error> {
         if id.is_empty() {
             return Err(Error::MissingCheckId);
@@ -127,7 +130,7 @@ impl Registrations {
         for check in valid.checks {
             self.put_check(now, check, origin, InitialStatus::KeepAny);
         }
-        // Checks carry the name of their service.
+        // Each check stores the name of its service, which may have changed.
         let others: Vec<_> = self.registry.checks_of(&id).cloned().collect();
         for check in others {
             let Some(found) = self.registry.check_mut(&check) else { continue };
@@ -138,7 +141,7 @@ impl Registrations {
         }
     }
 
-    /// Registers a check with a valid definition, whose service exists.
+    /// Registers a check. The definition must be valid, and its service must exist.
     pub(super) fn put_check(
         &mut self,
         now: Instant,
@@ -152,7 +155,7 @@ impl Registrations {
         }
         let deregister_after = definition::deregister_after(&definition, &self.options);
         let output_bytes = definition::output_bytes(&definition);
-        let repeats = Repeats::of(&definition.options());
+        let repeats = Thresholds::of(&definition.options());
         let CheckDefinition { id, name, notes, service_id, status, token, .. } = definition;
         let status = if status.is_empty() { CRITICAL.to_owned() } else { status };
         let entry = catalog::Check { id, name, notes, service_id, status, ..catalog::Check::default() };
@@ -172,13 +175,13 @@ impl Registrations {
                 repeats,
                 evidence: Evidence::default(),
                 awaits_first_result: true,
-                is_told: false,
+                is_status_reported: false,
             },
             initial,
         );
     }
 
-    /// Registers a check, in place of an older one with the same ID, and schedules it.
+    /// Registers and schedules a check, replacing any check with the same ID.
     pub(super) fn begin_check(&mut self, now: Instant, mut check: Check, initial: InitialStatus) {
         check.entry.node.clone_from(&self.node.name);
         check.source.name().clone_into(&mut check.entry.kind);
@@ -186,7 +189,7 @@ impl Registrations {
         check.entry.service_name = service.map_or_else(String::new, |service| service.entry.name.clone());
         let id = check.entry.id.clone();
         let old = self.registry.remove_check(&id);
-        check.is_told |= old.as_ref().is_some_and(|old| old.is_told);
+        check.is_status_reported |= old.as_ref().is_some_and(|old| old.is_status_reported);
         if let Some(old) = &old
             && (old.has_result || initial == InitialStatus::KeepAny)
         {
@@ -200,7 +203,7 @@ impl Registrations {
         }
         let is_same_source = old.as_ref().is_some_and(|old| old.source == check.source);
         if let Some(old) = old.as_ref().filter(|_| is_same_source) {
-            check.repeats.go_on(&old.repeats);
+            check.repeats.resume_from(&old.repeats);
             check.evidence = old.evidence;
         }
         check.awaits_first_result = !is_same_source || old.as_ref().is_none_or(|old| old.awaits_first_result);
@@ -208,8 +211,8 @@ impl Registrations {
             self.cancel_check(&id);
         }
         match &check.source {
-            // The schedule stays: a client that registers a service again and again would otherwise keep its checks
-            // from ever running.
+            // Keep the existing schedule. Otherwise a client that keeps re-registering a service would prevent its
+            // checks from ever running.
             StatusSource::Run(_) if is_same_source => {}
             StatusSource::Run(plan) => {
                 let first = now + self.rng.duration(Duration::ZERO, plan.interval);
@@ -227,7 +230,7 @@ impl Registrations {
         self.sync.touch(Item::Check(id));
     }
 
-    /// Cancels everything that is scheduled for a check, and its run.
+    /// Cancels a check's scheduled events and any run in progress.
     fn cancel_check(&mut self, check: &str) {
         if let Some(run) = self.schedule.cancel(check) {
             self.outputs.push_back(RegistrationsOutput::CancelCheck(run));
@@ -275,7 +278,7 @@ impl Registrations {
             deregistered.service = check.entry.service_id;
         }
         if is_same_id(id, SERF_CHECK_ID) {
-            // The row belongs to the servers, which repair it. Deleting it would end the node's sessions.
+            // The servers own the `serfHealth` row and repair it. Deleting the row would end the node's sessions.
             self.sync.settle(&item);
         } else {
             self.sync.mark_deregistered(item, deregistered);
@@ -283,23 +286,26 @@ impl Registrations {
         changes
     }
 
-    /// Returns how a registered item is removed from the catalog. The agent's token removes only a row that the catalog has
-    /// accepted from this item, or one that a comparison finds: otherwise a client could delete a foreign row by taking its ID.
+    /// Returns the deregistration record for an item. The record determines which token removes the item from the
+    /// catalog. The agent's token may be used only if the catalog accepted this item's registration, or if a comparison
+    /// found the row. Otherwise a client could delete another service's row by registering under that row's ID.
     fn deregistration(&self, item: &Item, token: &str, origin: Origin) -> Deregistered {
         let token = self.tokens.of(token, origin).to_owned();
         Deregistered { token, uses_own_token: self.sync.is_unconfirmed(item), service: String::new() }
     }
 
-    fn has_room(&self, valid: &ValidService) -> Result<(), Error> {
+    fn check_capacity(&self, valid: &ValidService) -> Result<(), Error> {
         let is_new = self.registry.service(&valid.service.id).is_none();
         let limit = self.options.services;
         if is_new && self.registry.services().len() >= limit {
             return Err(Error::Busy { what: Busy::Services, limit: limit as u64 });
         }
-        self.has_room_for_checks(valid.checks.iter().filter(|check| self.registry.check(&check.id).is_none()).count())
+        self.check_capacity_for_checks(
+            valid.checks.iter().filter(|check| self.registry.check(&check.id).is_none()).count(),
+        )
     }
 
-    pub(super) fn has_room_for_checks(&self, new: usize) -> Result<(), Error> {
+    pub(super) fn check_capacity_for_checks(&self, new: usize) -> Result<(), Error> {
         let limit = self.options.checks;
         if new > 0 && self.registry.checks().len() + new > limit {
             return Err(Error::Busy { what: Busy::Checks, limit: limit as u64 });

@@ -1,10 +1,10 @@
-//! Registry: the registered services and checks, without anything that is done about them.
+//! The in-memory tables of registered services and checks. This module only stores and indexes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::definition::StatusSource;
 use super::evidence::Evidence;
-use super::repeats::Repeats;
+use super::repeats::Thresholds;
 use super::sync::folded;
 use crate::api::catalog;
 use crate::time::{Duration, Instant};
@@ -12,9 +12,9 @@ use crate::time::{Duration, Instant};
 /// The origin of a registration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// A configuration file, which defines it again at every start.
+    /// A configuration file, which is read again at every start.
     File,
-    /// A client. State files keep it.
+    /// An API client. The registration is persisted in state files.
     Client,
 }
 
@@ -23,7 +23,7 @@ pub enum Origin {
 pub(super) struct Service {
     /// The service's entry in the catalog.
     pub(super) entry: catalog::Service,
-    /// Token for writes to the catalog.
+    /// The ACL token for writes to the catalog.
     pub(super) token: String,
     pub(super) origin: Origin,
 }
@@ -33,51 +33,53 @@ pub(super) struct Service {
 pub(super) struct Check {
     /// The check's entry in the catalog.
     pub(super) entry: catalog::Check,
-    /// Token for writes to the catalog.
+    /// The ACL token for writes to the catalog.
     pub(super) token: String,
     pub(super) origin: Origin,
     pub(super) source: StatusSource,
-    /// Whether the status comes from an update or a run that has not expired, and not only from the definition.
+    /// Whether the status comes from a run or an unexpired TTL update, rather than from the definition.
     pub(super) has_result: bool,
-    /// When the check became critical, or was registered if that was later.
+    /// The time at which the check became critical or was last registered, whichever is later.
     pub(super) critical_since: Option<Instant>,
     /// How long the check may be critical before its service is deregistered.
     pub(super) deregister_after: Option<Duration>,
-    /// For a TTL check: time of the update in its state file, if that was in this run of the agent.
+    /// The time of the last persisted TTL update, which is the update in the check's state file. `None` if that update
+    /// predates the agent's start.
     pub(super) persisted_at: Option<Instant>,
     /// Whether the check has a state file for its status.
     pub(super) is_persisted: bool,
-    /// Limit of its output.
+    /// The maximum size of the check's output in bytes.
     pub(super) output_bytes: usize,
-    /// Which of the results of its runs count.
-    pub(super) repeats: Repeats,
-    /// When its latest result was observed.
+    /// The thresholds and counters for consecutive results.
+    pub(super) repeats: Thresholds,
+    /// The time at which the latest result was observed.
     pub(super) evidence: Evidence,
-    /// Whether the first result of this definition is still to come.
+    /// Whether the check has had no result since this definition was registered.
     pub(super) awaits_first_result: bool,
-    /// Whether operators were told of its status. A check that is critical from the start never changes to that.
-    pub(super) is_told: bool,
+    /// Whether the check's status has been reported to operators. Reporting only status changes would miss a check that
+    /// is critical from the start.
+    pub(super) is_status_reported: bool,
 }
 
 /// All registered services and checks.
 ///
-/// Invariants: `of_service` holds the IDs of exactly all `checks`, by the service that they belong to, with an empty ID
-/// for those of the node; every such service is in `services`.
+/// Invariants: `of_service` contains exactly the IDs in `checks`, grouped by service ID. Node checks are listed under
+/// the empty service ID. Every service in `of_service` is in `services`.
 #[derive(Debug, Default)]
 pub(super) struct Registry {
     services: BTreeMap<String, Service>,
     checks: BTreeMap<String, Check>,
     of_service: BTreeMap<String, BTreeSet<String>>,
-    service_ids: Spellings,
-    check_ids: Spellings,
+    service_ids: CaseInsensitiveIndex,
+    check_ids: CaseInsensitiveIndex,
     counts: Counts,
 }
 
-/// An index of IDs that ignores case. Each entry is the folded ID and the ID as it was registered.
+/// A case-insensitive index of IDs. Each entry holds the case-folded ID and the ID as it was registered.
 #[derive(Debug, Default)]
-struct Spellings(BTreeSet<(String, String)>);
+struct CaseInsensitiveIndex(BTreeSet<(String, String)>);
 
-impl Spellings {
+impl CaseInsensitiveIndex {
     fn insert(&mut self, id: &str) {
         self.0.insert((folded(id), id.to_owned()));
     }
@@ -86,25 +88,25 @@ impl Spellings {
         self.0.remove(&(folded(id), id.to_owned()));
     }
 
-    /// Returns the IDs that differ from `id` in case at most.
+    /// Returns the IDs that match `id` case-insensitively.
     fn of(&self, id: &str) -> impl Iterator<Item = &String> {
         let key = folded(id);
         self.0.range((key.clone(), String::new())..).take_while(move |(other, _)| *other == key).map(|(_, id)| id)
     }
 }
 
-/// Number of services and checks.
+/// The numbers of registered services and checks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Services.
+    /// The number of services.
     pub services: usize,
-    /// Checks of all kinds.
+    /// The number of checks of all kinds.
     pub checks: usize,
-    /// TTL checks.
+    /// The number of TTL checks.
     pub ttls: usize,
-    /// Checks that the agent runs.
+    /// The number of checks that the agent runs.
     pub monitors: usize,
-    /// Checks that have the health of something else.
+    /// The number of alias checks.
     pub aliases: usize,
 }
 
@@ -137,12 +139,12 @@ impl Registry {
         self.services.get(id)
     }
 
-    /// Returns the services whose ID differs from `id` in case at most.
+    /// Returns the services whose ID matches `id` case-insensitively.
     pub(super) fn services_like(&self, id: &str) -> impl Iterator<Item = &Service> {
         self.service_ids.of(id).filter_map(|id| self.services.get(id))
     }
 
-    /// Returns the checks whose ID differs from `id` in case at most.
+    /// Returns the checks whose ID matches `id` case-insensitively.
     pub(super) fn checks_like(&self, id: &str) -> impl Iterator<Item = &Check> {
         self.check_ids.of(id).filter_map(|id| self.checks.get(id))
     }
@@ -155,12 +157,12 @@ impl Registry {
         self.checks.get(id)
     }
 
-    /// Returns a check for changes of anything but the service that it belongs to.
+    /// Returns a mutable reference to a check. The caller must not change the check's service ID.
     pub(super) fn check_mut(&mut self, id: &str) -> Option<&mut Check> {
         self.checks.get_mut(id)
     }
 
-    /// Returns the IDs of a service's checks or, with an empty ID, of the node's.
+    /// Returns the IDs of a service's checks, or of the node's checks if `service` is empty.
     pub(super) fn checks_of(&self, service: &str) -> impl Iterator<Item = &String> {
         self.of_service.get(service).into_iter().flatten()
     }

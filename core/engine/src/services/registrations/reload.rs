@@ -1,4 +1,4 @@
-//! Reload of the definitions in the configuration files.
+//! Applies new service and check definitions when the configuration files are reloaded.
 
 use std::collections::BTreeSet;
 
@@ -13,12 +13,12 @@ use crate::error::Busy;
 use crate::time::Instant;
 
 impl Registrations {
-    /// Replaces what the configuration files defined before by new definitions, and deregisters what they do not define
-    /// any more. A service or check in the files replaces a client's with the same ID. Checks that still exist keep
-    /// their status. Returns the state files to delete.
+    /// Replaces the definitions from the configuration files, and deregisters the services and checks that were removed
+    /// from the files. A definition in the files replaces a client's registration with the same ID. Checks that still
+    /// exist keep their status. Returns the state files to delete.
     ///
     /// # Errors
-    /// The error of the first invalid definition. Nothing changes then.
+    /// Returns the error of the first invalid definition, and leaves the registrations unchanged.
     pub fn reload(&mut self, now: Instant, definitions: &Definitions) -> Result<Vec<StateFileChange>, Error> {
         let (services, checks) = self.validate(definitions)?;
         let mut changes = Vec::new();
@@ -45,7 +45,7 @@ impl Registrations {
         Ok(changes)
     }
 
-    /// Validates all definitions, also together with what clients have registered.
+    /// Validates all definitions, both individually and in combination with the registrations from clients.
     fn validate(&self, definitions: &Definitions) -> Result<(Vec<ValidService>, Vec<CheckDefinition>), Error> {
         let services: Vec<_> = definitions
             .services
@@ -60,10 +60,10 @@ impl Registrations {
         let mut ids: BTreeSet<_> = services.iter().map(|valid| &valid.service.id).collect();
         let clients = self.registry.services().values().filter(|service| service.origin == Origin::Client);
         ids.extend(clients.map(|service| &service.entry.id));
-        if let Some(stray) =
+        if let Some(orphan) =
             checks.iter().find(|check| !check.service_id.is_empty() && !ids.contains(&check.service_id))
         {
-            return Err(Error::NoSuchService(stray.service_id.clone()));
+            return Err(Error::NoSuchService(orphan.service_id.clone()));
         }
         if ids.len() > self.options.services {
             return Err(Error::Busy { what: Busy::Services, limit: self.options.services as u64 });
@@ -76,12 +76,14 @@ impl Registrations {
         Ok((services, checks))
     }
 
-    /// Returns the IDs that the files defined before and that are not in `named`.
+    /// Returns the IDs that were removed from the configuration files. An ID counts as removed if it came from a file
+    /// and is not in `named`.
     fn undefined<'a>(&self, all: impl Iterator<Item = (&'a String, Origin)>, named: &BTreeSet<&String>) -> Vec<String> {
         all.filter(|(id, origin)| *origin == Origin::File && !named.contains(id)).map(|(id, _)| id.clone()).collect()
     }
 
-    /// Returns the deletion of the state file of a client's check, if this check replaces one.
+    /// Returns a change that deletes a state file if `check` replaces a client's check. The deleted file is that of the
+    /// replaced check.
     fn replace_client_check(&self, check: &CheckDefinition) -> Option<StateFileChange> {
         let old = self.registry.check(&check.id)?;
         (old.origin == Origin::Client).then(|| delete(CHECKS, &check.id))

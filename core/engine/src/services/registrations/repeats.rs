@@ -1,27 +1,29 @@
-//! Results of runs that count only when they are repeated.
+//! Thresholds that delay a change of a check's status until enough consecutive results agree.
 
 use crate::api::agent::CheckOptions;
 use crate::api::health::{CRITICAL, WARNING};
 
-/// How often a check has to have a result in a row until it counts, and how often it had its last one. The first result of a check counts at
-/// once.
+/// A check's thresholds and counters for consecutive results. The first result of a check always takes effect
+/// immediately.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Repeats {
-    /// Successes before the status is that of the run.
+pub(super) struct Thresholds {
+    /// The success threshold. The status changes to match a successful result only after this many consecutive
+    /// successes.
     before_passing: u64,
-    /// Failures before a warning, and before the status is critical.
+    /// The failure thresholds. They give the number of consecutive failures that changes the status to warning, and the
+    /// number that changes it to critical.
     before_warning: u64,
     before_critical: u64,
     successes: u64,
     failures: u64,
 }
 
-impl Repeats {
+impl Thresholds {
     pub(super) const fn of(options: &CheckOptions) -> Self {
         let CheckOptions { success_before_passing, failures_before_warning, failures_before_critical, .. } = *options;
         Self {
             before_passing: success_before_passing,
-            // Without a number of its own, a failure makes no warning on its way.
+            // Without a warning threshold, a failing check goes straight to critical.
             before_warning: if failures_before_warning == 0 {
                 failures_before_critical
             } else {
@@ -33,15 +35,15 @@ impl Repeats {
         }
     }
 
-    /// Goes on where an earlier registration of the same check was, unless that wanted other numbers.
-    pub(super) fn go_on(&mut self, earlier: &Self) {
+    /// Copies the counters from an earlier registration of the same check, unless the thresholds have changed.
+    pub(super) fn resume_from(&mut self, earlier: &Self) {
         let wanted = |it: &Self| [it.before_passing, it.before_warning, it.before_critical];
         if wanted(self) == wanted(earlier) {
             *self = *earlier;
         }
     }
 
-    /// Counts a result. Returns the status that follows from it; `None` if nothing changes yet.
+    /// Counts a result. Returns the new status, or `None` if no threshold has been reached.
     pub(super) fn count(&mut self, status: &'static str) -> Option<&'static str> {
         if status != CRITICAL {
             (self.successes, self.failures) = (self.successes.saturating_add(1), 0);
@@ -61,15 +63,15 @@ mod tests {
     use super::*;
     use crate::api::health::PASSING;
 
-    fn repeats(before_passing: u64, before_warning: u64, before_critical: u64) -> Repeats {
+    fn repeats(before_passing: u64, before_warning: u64, before_critical: u64) -> Thresholds {
         let mut options = CheckOptions::default();
         (options.success_before_passing, options.failures_before_warning) = (before_passing, before_warning);
         options.failures_before_critical = before_critical;
-        Repeats::of(&options)
+        Thresholds::of(&options)
     }
 
     #[test]
-    fn results_count_when_they_are_repeated() {
+    fn status_changes_after_enough_consecutive_results() {
         let (good, bad) = (PASSING, CRITICAL);
         for (wanted, results, expected) in [
             ((0, 0, 0), vec![bad, good, bad], vec![Some(bad), Some(good), Some(bad)]),
@@ -94,12 +96,12 @@ mod tests {
     }
 
     #[test]
-    fn a_new_registration_goes_on_counting() {
+    fn reregistration_keeps_the_counters() {
         let mut first = repeats(0, 0, 3);
         assert_eq!([PASSING, CRITICAL, CRITICAL].map(|result| first.count(result)), [Some(PASSING), None, None]);
         let [mut same, mut other] = [repeats(0, 0, 3), repeats(0, 0, 4)];
-        same.go_on(&first);
-        other.go_on(&first);
+        same.resume_from(&first);
+        other.resume_from(&first);
         assert_eq!((same, other), (first, repeats(0, 0, 4)));
     }
 }

@@ -55,8 +55,8 @@ impl Registrations {
         }
     }
 
-    /// Returns the content of all state files in a folder. Files that cannot be read are left alone, as somebody may
-    /// still want to examine them.
+    /// Returns the contents of all state files in a folder. Unreadable files are skipped but not deleted, so that an
+    /// operator can examine them.
     fn read<T: DeserializeOwned>(&mut self, files: &BTreeMap<FileName, Bytes>, folder: &str) -> Vec<T> {
         let folder = format!("{}{folder}", state_file::FOLDER);
         let mut read = Vec::new();
@@ -82,7 +82,7 @@ impl Registrations {
         }
     }
 
-    /// Registers a check from a state file. Returns the deletion of that file if it is obsolete.
+    /// Registers a check from a state file. If the file is obsolete, returns the change that deletes it.
     fn restore_check(&mut self, now: Instant, persisted: PersistedCheck) -> Option<StateFileChange> {
         let (id, service) = match &persisted {
             PersistedCheck::Defined(check) | PersistedCheck::OfLaterKind(check, _) => {
@@ -105,7 +105,8 @@ impl Registrations {
             PersistedCheck::Defined(check) => (check, LaterKinds::default()),
             PersistedCheck::OfLaterKind(check, later) => (check, later),
         };
-        // Nobody knows what happened meanwhile: the service gets no requests until its check has passed.
+        // The service's health is unknown after a restart. Start the check as critical, so that the service gets no
+        // traffic until the check passes.
         let check = CheckDefinition { status: CRITICAL.to_owned(), later, ..*check };
         if status_source(&check, &self.options).is_none() {
             return Some(delete(CHECKS, &id));
@@ -118,8 +119,8 @@ impl Registrations {
         None
     }
 
-    /// Restores the latest update of a TTL check if it has not expired. Returns the deletion of its state file
-    /// otherwise.
+    /// Restores the latest update of a TTL check. If the update has expired or the check is gone, returns the change
+    /// that deletes the state file.
     fn restore_state(&mut self, now: Instant, state: PersistedState) -> Option<StateFileChange> {
         let time = self.time_of_day(now);
         let expired = matches!((time, state.until), (Some(time), Some(until)) if until <= time);

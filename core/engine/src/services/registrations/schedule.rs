@@ -1,40 +1,40 @@
-//! Schedule of checks.
+//! The schedule of check runs, TTL expiries and other timers for the registrations.
 //!
-//! A check first runs after a random part of its interval, so that checks that were registered together do not all run
-//! together. It runs again one interval after each run has ended, so it never overlaps itself. The number of runs at a
-//! time is limited; further checks wait for a free slot, the longest due first.
+//! A check first runs after a random fraction of its interval, which spreads out checks that were registered together.
+//! Each later run starts one interval after the previous run ended, so runs of a check never overlap. The number of
+//! concurrent runs is limited. Other checks wait for a free slot, in the order in which they became due.
 
 use std::collections::BTreeMap;
 
 use crate::id::CheckRunId;
 use crate::time::{Deadlines, Duration, Instant};
 
-/// Time that the owner has to end a run after its timeout, and to report the result.
+/// The grace period after a run's timeout. The driver must stop the run and report the result within this period.
 const RESULT_GRACE: Duration = Duration::from_secs(5);
 
-/// Something that is due at some time.
+/// A scheduled event.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Due {
     /// The TTL of this check expires.
     Expiry(String),
     /// This check should run.
     Run(String),
-    /// The catalog should get the latest output of this check.
+    /// The deferred output of this check should be written to the catalog.
     Output(String),
     /// The result of this run is overdue.
     RunTimeout(CheckRunId),
-    /// Services should be deregistered that have been critical for too long.
+    /// Services that have been critical for too long should be deregistered.
     Reap,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
     deadlines: Deadlines<Due>,
-    /// Checks that wait for a free slot, by the time when they were due.
+    /// The checks that are waiting for a free slot, ordered by the time at which they became due.
     ready: Deadlines<String>,
-    /// Open runs, and the checks that they belong to.
+    /// The check ID of each run in progress.
     running: BTreeMap<CheckRunId, String>,
-    /// The same the other way round.
+    /// The ID of each check's run in progress, by check ID.
     run_of_check: BTreeMap<String, CheckRunId>,
     last_run: CheckRunId,
 }
@@ -60,12 +60,12 @@ impl Schedule {
         self.deadlines.pop_due(now)
     }
 
-    /// Lets a check run as soon as there is a free slot.
+    /// Queues a check to run as soon as a slot is free.
     pub(super) fn ready(&mut self, check: String, now: Instant) {
         self.ready.set(check, now);
     }
 
-    /// Starts the run of the next waiting check, if fewer than `limit` are open.
+    /// Starts a run of the next queued check, if fewer than `limit` runs are in progress.
     pub(super) fn start_next(&mut self, now: Instant, limit: usize) -> Option<(CheckRunId, String)> {
         if self.running.len() >= limit {
             return None;
@@ -82,7 +82,7 @@ impl Schedule {
         self.deadlines.set(Due::RunTimeout(run), now + timeout + RESULT_GRACE);
     }
 
-    /// Ends a run. Returns the check that it belongs to, or `None` if the run was cancelled before.
+    /// Finishes a run. Returns the ID of its check, or `None` if the run was cancelled.
     pub(super) fn finish(&mut self, run: CheckRunId) -> Option<String> {
         let check = self.running.remove(&run)?;
         self.run_of_check.remove(&check);
@@ -90,7 +90,7 @@ impl Schedule {
         Some(check)
     }
 
-    /// Removes everything that is scheduled for a check. Returns its open run, which has to be cancelled.
+    /// Removes all scheduled events for a check. Returns any run in progress, which the caller must cancel.
     pub(super) fn cancel(&mut self, check: &str) -> Option<CheckRunId> {
         for due in [Due::Expiry(check.to_owned()), Due::Run(check.to_owned()), Due::Output(check.to_owned())] {
             self.deadlines.clear(&due);
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn longest_due_checks_run_first_up_to_the_limit() {
+    fn checks_run_in_due_order_up_to_the_limit() {
         let mut schedule = Schedule::default();
         let at = Instant::from_millis;
         schedule.ready("late".into(), at(2));
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn cancelled_check_leaves_nothing() {
+    fn cancelling_a_check_clears_its_schedule() {
         let mut schedule = Schedule::default();
         let now = Instant::from_millis(1);
         schedule.ready("a".into(), now);

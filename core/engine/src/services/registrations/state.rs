@@ -1,4 +1,5 @@
-//! Status of checks: updates by clients, results of runs, expired TTLs, and services that stay critical.
+//! Updates a check's status when a client sends an update, a run finishes or a TTL expires. Also deregisters services
+//! that stay critical.
 
 use super::definition::{StatusSource, is_state};
 use super::persisted::{PersistedState, STATES, delete, persist_state};
@@ -11,14 +12,14 @@ use crate::id::CheckRunId;
 use crate::services::check_run::{CheckResult, CheckRun};
 use crate::time::{Duration, Instant};
 
-/// Limit of state files in one batch.
+/// The maximum number of state files in one batch.
 const PERSIST_BATCH: usize = 64;
 
 impl Registrations {
-    /// Takes an update of a TTL check by a client.
+    /// Handles a client's update of a TTL check.
     ///
     /// # Errors
-    /// If the status is invalid, or there is no such TTL check.
+    /// Fails if the status is invalid or there is no TTL check with this ID.
     pub fn update_check(&mut self, now: Instant, id: &str, status: &str, output: String) -> Result<(), Error> {
         if !is_state(status) {
             return Err(Error::BadCheckStatus(status.to_owned()));
@@ -31,8 +32,8 @@ impl Registrations {
             return Err(Error::NoTtl(id.to_owned()));
         };
         let output = check_status::truncate(output, check.output_bytes);
-        // If only the time has changed, the state file remains valid for almost as long: a heartbeat is not worth a
-        // write.
+        // Skip the write if only the time has changed and the state file is recent. The existing file expires only
+        // slightly earlier than a new one would.
         let is_unchanged = check.has_result && check.entry.status == status && check.entry.output == output;
         let is_recent = check.persisted_at.is_some_and(|at| !known_time || now.since(at) < ttl / 4);
         check.has_result = true;
@@ -46,7 +47,7 @@ impl Registrations {
         Ok(())
     }
 
-    /// Takes the result of a check run.
+    /// Handles the result of a check run.
     pub fn handle_check_result(&mut self, now: Instant, run: CheckRunId, result: CheckResult) {
         let Some(id) = self.schedule.finish(run) else { return };
         let Some(check) = self.registry.check_mut(&id) else { return };
@@ -60,13 +61,13 @@ impl Registrations {
         self.set_state(now, &id, status, output);
     }
 
-    /// Ends a run that the owner has not reported on in time.
+    /// Cancels a run and treats it as timed out. Called if the driver does not report the run's result in time.
     pub(super) fn time_out_run(&mut self, now: Instant, run: CheckRunId) {
         self.outputs.push_back(RegistrationsOutput::CancelCheck(run));
         self.handle_check_result(now, run, CheckResult::TimedOut);
     }
 
-    /// Makes a check critical whose TTL has expired.
+    /// Marks a check as critical because its TTL has expired.
     pub(super) fn expire(&mut self, now: Instant, id: &str) {
         let Some(check) = self.registry.check_mut(id) else { return };
         let last = if check.has_result { check.entry.output.clone() } else { String::new() };
@@ -76,7 +77,7 @@ impl Registrations {
         self.set_state(now, id, CRITICAL, check_status::ttl_expired(&last));
     }
 
-    /// Starts the checks that are due, as far as there are free slots.
+    /// Starts as many due checks as there are free slots.
     pub(super) fn start_check_runs(&mut self, now: Instant) {
         while let Some((id, check)) = self.schedule.start_next(now, self.options.probes) {
             let Some(StatusSource::Run(plan)) = self.registry.check(&check).map(|check| &check.source) else {
@@ -92,16 +93,16 @@ impl Registrations {
         }
     }
 
-    /// Sets the status and the output of a check. The first result and each new status go to the catalog at once, with their
-    /// output. New output alone goes there later: otherwise, checks whose output changes with every run would cause a write
-    /// with every run.
+    /// Sets the status and output of a check. The first result and every status change are synced to the catalog
+    /// immediately. If only the output changed, the sync is deferred. Without that delay, a check whose output keeps
+    /// changing would cause a write on every run.
     pub(super) fn set_state(&mut self, now: Instant, id: &str, status: &str, output: String) {
         let interval = self.options.output_interval;
         let changed = |output| RegistrationEvent::Changed { check: id.to_owned(), status: status.to_owned(), output };
         let Some(check) = self.registry.check_mut(id) else { return };
         check.critical_since = if status == CRITICAL { check.critical_since.or(Some(now)) } else { None };
         let (same_status, same_output) = (check.entry.status == status, check.entry.output == output);
-        if !std::mem::replace(&mut check.is_told, true) && same_status && status == CRITICAL {
+        if !std::mem::replace(&mut check.is_status_reported, true) && same_status && status == CRITICAL {
             self.notify(changed(output.clone()));
         }
         let Some(check) = self.registry.check_mut(id) else { return };
@@ -128,7 +129,7 @@ impl Registrations {
         }
     }
 
-    /// Deregisters services that have a check which has been critical for too long.
+    /// Deregisters a service if one of its checks has been critical for too long.
     pub(super) fn reap(&mut self, now: Instant) {
         let mut overdue = Vec::new();
         let mut any = false;
@@ -160,7 +161,8 @@ impl Registrations {
         self.is_persisting = false;
     }
 
-    /// Writes the states of checks that have changed, a batch at a time, as nobody waits for them.
+    /// Persists the check states that have changed. No client waits for these writes, so only one batch is in flight at
+    /// a time.
     pub(super) fn persist_states(&mut self) {
         if self.is_persisting || self.unsaved_states.is_empty() {
             return;

@@ -1,17 +1,19 @@
-//! Anti-entropy: makes the servers' catalog agree with the registrations of this agent.
+//! The state of anti-entropy, which keeps the servers' catalog in sync with this agent's registrations.
 //!
-//! The registrations are authoritative. The agent writes each change to the catalog at once. From time to time, it
-//! reads everything that the catalog says of its node, and repairs the differences: it registers what is missing or
-//! different, and deregisters what it does not know. It leaves three things alone: the check that shows whether gossip
-//! finds this agent alive, the service that every server is an instance of, and the tags of services that allow others
-//! to override them.
+//! The local registrations are authoritative, and the agent writes each change to the catalog immediately. The agent
+//! also runs a periodic *comparison*, which reads all catalog entries for its node and repairs any differences. A
+//! comparison registers entries that are missing or different, and deregisters unknown ones. It leaves three things
+//! unchanged: the gossip health check, the built-in service that lists the servers, and the tags of services that
+//! enable tag override.
 //!
-//! - The reads of a comparison begin once all writes have been answered, and writes begin once all reads have. So the
-//!   result of the reads contains all writes.
-//! - The node is written first and alone, with the agent's token. Later writes carry their own tokens and leave the node unchanged.
-//! - Writes of one service and its checks follow each other: first the service, then the checks.
-//! - After a failure, nothing is written before a comparison has succeeded, as the fate of the failed write is unknown.
-//! - The number of open requests is limited.
+//! - A comparison starts only when all writes have been answered, and no write starts until its reads have been
+//!   answered. The reads therefore reflect all earlier writes.
+//! - The node is written first, on its own, with the agent's token. Later writes use their own tokens and leave the
+//!   node unchanged.
+//! - Writes for one service are sequential: first the service, then its checks.
+//! - After a failure, nothing is written until a comparison succeeds, because the outcome of the failed write is
+//!   unknown.
+//! - The number of pending requests is limited.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,24 +24,26 @@ use crate::rng::Rng;
 use crate::rules::acl::without_case;
 use crate::time::{Duration, Instant};
 
-/// Pause after a failure (Consul's `syncRetryIntv`); a random time of up to the same length is added.
+/// The retry delay after a failure (Consul's `syncRetryIntv`). Random jitter of up to the same length is added.
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
-/// Longest pause after a leader has come back (Consul's `syncStaggerIntv`).
+/// The maximum random delay between the return of a leader and the next sync (Consul's `syncStaggerIntv`).
 const MAX_STAGGER: Duration = Duration::from_secs(2);
-/// Shortest time between a comparison and one that a refusal calls for.
+/// The minimum pause before an extra comparison. A rejected write can trigger such a comparison, but no sooner than
+/// this long after the previous one.
 const RECHECK_PAUSE: Duration = Duration::from_secs(1);
-/// Timeout of requests. They fail by themselves long before.
+/// A fallback timeout for requests, which normally fail much earlier.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Limit of open writes.
+/// The maximum number of pending writes.
 pub(super) const MAX_WRITES: usize = 8;
-/// Limit of checks in one write, and …
+/// The maximum number of checks in one write.
 pub(super) const MAX_WRITE_CHECKS: usize = 64;
-/// … of their size in bytes, except for a single check: a registration has a size limit.
+/// The maximum total size of the checks in one write. This limit keeps the registration within its own size limit. A
+/// single check may exceed this size.
 pub(super) const MAX_WRITE_BYTES: usize = 256 << 10;
-/// Limit of deregistered items that are remembered until the catalog has removed them. It may be unreachable while
-/// clients go on.
+/// The maximum number of deregistered items that await removal from the catalog. The limit is needed because clients
+/// can keep deregistering items while the servers are unreachable.
 const MAX_DEREGISTERED: usize = 1 << 17;
-/// Largest cluster in which intervals are not longer.
+/// The maximum size of a small cluster. Larger clusters use longer sync intervals.
 const SMALL_CLUSTER: usize = 128;
 
 /// A registered item whose entry in the catalog may be out of date. Services are ordered before checks.
@@ -50,7 +54,7 @@ pub(super) enum Item {
 }
 
 impl Item {
-    /// Returns whether both have the same ID for the catalog.
+    /// Returns whether two items are of the same type and have the same ID, ignoring case.
     fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Service(a), Self::Service(b)) | (Self::Check(a), Self::Check(b)) => is_same_id(a, b),
@@ -59,66 +63,71 @@ impl Item {
     }
 }
 
-/// Returns whether two IDs are the same for the catalog, which ignores case.
+/// Returns whether two IDs are equal. IDs are compared case-insensitively, as in the catalog.
 pub(crate) fn is_same_id(a: &str, b: &str) -> bool {
     a == b || without_case(a) == without_case(b)
 }
 
-/// Returns the spelling that all IDs share which are the same for the catalog.
+/// Returns the case-folded form of an ID.
 pub(super) fn folded(id: &str) -> String {
     without_case(id).into_owned()
 }
 
-/// An item that was deregistered here and may still be in the catalog.
+/// An item that was deregistered locally and may still be in the catalog.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Deregistered {
-    /// Token of the registration; empty for the default token.
+    /// The token that the item was registered with, or an empty string for the default token.
     pub(super) token: String,
-    /// Whether that token is used in place of the agent's: the agent's was refused, or the catalog never confirmed the registration.
+    /// Whether to deregister with the item's token instead of the agent's. This is the case if the servers denied the
+    /// agent's token, or if the catalog never confirmed the registration.
     pub(super) uses_own_token: bool,
-    /// ID of the service that a check belonged to.
+    /// For a check, the ID of the service that it belonged to.
     pub(super) service: String,
 }
 
-/// What is known of the node's row in the catalog. Every registration names the node, and changing the row needs `node` write.
+/// The known state of the node's row in the catalog. Every registration includes the node, and changing the row
+/// requires `node:write`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NodeRow {
     /// The row is missing or out of date. Nothing else is written before the node.
     Differs,
-    /// The row is up to date, so a registration that repeats it needs no rule for the node.
+    /// The row is up to date. A registration needs no node permission if it includes the same node data.
     Same,
-    /// The agent's token may not write the row. Registrations still carry the node, as their tokens may be allowed to write it.
+    /// The agent's token is not allowed to write the row. Registrations still include the node, because their own
+    /// tokens may have that permission.
     Refused,
-    /// Such a registration was refused, too. Registrations ask the servers to keep the row as it is.
+    /// The servers also denied a registration that included the node. Further registrations ask the servers to keep the
+    /// row unchanged.
     Keep,
-    /// The protocol in force has no such request. Registrations repeat the row that the last comparison has read.
+    /// Registrations include a copy of the row, as read by the last comparison. This is the fallback if the active
+    /// protocol version has no way to ask the servers to keep the row unchanged.
     Repeat,
 }
 
-/// A write that the servers refused.
+/// A write that the servers rejected.
 #[derive(Debug)]
 struct Refusal {
-    /// The refused object and the servers' reason.
+    /// A message with the rejected item and the servers' reason.
     cause: Arc<str>,
-    /// The deregistration, if it was one.
+    /// The deregistration record, if the rejected write was a deregistration.
     deregistered: Option<Deregistered>,
 }
 
-/// An open write.
+/// A pending write to the catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Write {
-    /// ID of the service that it writes, or whose checks; empty for the node.
+    /// The ID of the items' service, or an empty string if the items belong to the node.
     pub(super) service: String,
-    /// The items that it writes, each with its revision.
+    /// The items being written, each with its revision.
     pub(super) items: Vec<(Item, u64)>,
-    /// Whether it registers something.
+    /// Whether the write is a registration rather than a deregistration.
     pub(super) registers: bool,
-    /// What was known of the node's row when the write began.
+    /// The known state of the node's row when the write started.
     pub(super) node: NodeRow,
     pub(super) since: Instant,
 }
 
-/// The open reads of a comparison, and their results so far.
+/// The pending reads of a comparison, and their results so far.
 #[derive(Debug, Default)]
 struct Comparison {
     services: Option<Option<NodeServices>>,
@@ -127,7 +136,7 @@ struct Comparison {
     since: Instant,
 }
 
-/// Everything that the catalog says of this node.
+/// The catalog's entries for this node.
 #[derive(Debug)]
 pub(super) struct CatalogState {
     pub(super) node: Option<NodeServices>,
@@ -137,39 +146,41 @@ pub(super) struct CatalogState {
 /// The next step of anti-entropy.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum SyncAction {
-    /// Wait.
+    /// Do nothing for now.
     Wait,
-    /// Read what the catalog says. These are the numbers of the requests for services and for checks.
+    /// Read the node's services and checks from the catalog, using these two request numbers.
     Read([u64; 2]),
-    /// Write what differs.
+    /// Write the next difference to the catalog.
     Write,
 }
 
-/// State of anti-entropy.
+/// The state of anti-entropy.
 ///
 /// Invariant: every item in `deregistered` is in `dirty`.
 #[derive(Debug)]
 pub(super) struct Sync {
-    /// Items that may differ in the catalog, with the revision of their last change.
+    /// The items that may be out of date in the catalog, each with the revision of its last change.
     dirty: BTreeMap<Item, u64>,
     deregistered: BTreeMap<Item, Deregistered>,
     node: NodeRow,
-    /// Items whose last write was refused, until they change or the catalog agrees.
+    /// The items whose last write was rejected. An item is removed when it changes or when the catalog matches it.
     refusals: BTreeMap<Item, Refusal>,
-    /// Refused items whose ID belongs to another owner in the catalog. The agent's token removes that row before the next attempt.
+    /// The rejected items that conflict with a catalog row. The row has the same ID but belongs to a different service.
+    /// Before the agent retries such an item, it removes the row with the agent's token.
     displaced: BTreeSet<Item>,
-    /// Why the servers refused the node.
+    /// The reason why the servers rejected the node's registration.
     node_refusal: Option<Arc<str>>,
-    /// Why the servers refused the reads of the last comparison.
+    /// The reason why the servers rejected the last comparison's reads.
     read_refusal: Option<Arc<str>>,
     last_comparison: Instant,
     writes: BTreeMap<u64, Write>,
     comparison: Option<Comparison>,
     /// Whether the last comparison succeeded and no write has failed since.
     is_consistent: bool,
-    /// Whether a failure was reported that still lasts.
+    /// Whether the current failure has already been reported.
     unreachable_reported: bool,
-    /// Whether the servers refused something: since the last comparison, and between the last two.
+    /// Whether the servers rejected a write. The first flag covers the time since the last comparison, and the second
+    /// covers the time between the last two comparisons.
     refused: (bool, bool),
     next_comparison: Instant,
     revision: u64,
@@ -205,23 +216,23 @@ impl Sync {
         self.cluster = agents;
     }
 
-    /// Notes that a registered item may differ in the catalog.
+    /// Marks a changed item as dirty and forgets any earlier rejection.
     pub(super) fn touch(&mut self, item: Item) {
         self.refusals.remove(&item);
         self.retry(item);
     }
 
-    /// Schedules another write of a registered item. An earlier refusal counts until that write succeeds.
+    /// Schedules another write of a registered item. An earlier rejection stays on record until that write succeeds.
     pub(super) fn retry(&mut self, item: Item) {
         self.deregistered.remove(&item);
         self.revision += 1;
         self.dirty.insert(item, self.revision);
     }
 
-    /// Notes that an item is not registered any more.
+    /// Marks an item for removal from the catalog.
     pub(super) fn mark_deregistered(&mut self, item: Item, deregistered: Deregistered) {
         if self.deregistered.len() >= MAX_DEREGISTERED && !self.deregistered.contains_key(&item) {
-            // The next comparison will find it.
+            // The next comparison will find the item in the catalog and remove it.
             self.dirty.remove(&item);
             return;
         }
@@ -234,7 +245,8 @@ impl Sync {
         self.dirty.contains_key(item)
     }
 
-    /// Returns whether the catalog has not accepted the item as it is. Its row there may belong to somebody else.
+    /// Returns whether the catalog has not accepted the item's current state yet. In that case, the catalog row with
+    /// this ID may belong to a different service.
     pub(super) fn is_unconfirmed(&self, item: &Item) -> bool {
         self.is_dirty(item) || self.refusals.contains_key(item)
     }
@@ -247,19 +259,21 @@ impl Sync {
         self.deregistered.keys().cloned().collect()
     }
 
-    /// Notes that the catalog agrees on an item.
+    /// Marks an item as in sync with the catalog.
     pub(super) fn settle(&mut self, item: &Item) {
         self.dirty.remove(item);
         self.deregistered.remove(item);
         self.refusals.remove(item);
     }
 
-    /// Returns the refused items, each with its deregistration if that is what was refused.
+    /// Returns the rejected items. If the rejected write was a deregistration, the item comes with its deregistration
+    /// record.
     pub(super) fn refused_items(&self) -> Vec<(Item, Option<Deregistered>)> {
         self.refusals.iter().map(|(item, refusal)| (item.clone(), refusal.deregistered.clone())).collect()
     }
 
-    /// Sets the items whose rows in the catalog are removed before they are written again.
+    /// Records the items that conflict with a catalog row. Each conflicting row must be removed before its item is
+    /// written again.
     pub(super) fn set_displaced(&mut self, items: BTreeSet<Item>) {
         self.displaced = items;
     }
@@ -268,18 +282,18 @@ impl Sync {
         self.displaced.contains(item)
     }
 
-    /// Returns whether the item's row has to be removed first, and forgets that.
+    /// Returns whether a conflicting catalog row must be removed before the item is written, and clears that flag.
     pub(super) fn take_displaced(&mut self, item: &Item) -> bool {
         self.displaced.remove(item)
     }
 
-    /// Returns the cause of one refusal that still keeps the catalog out of sync.
+    /// Returns the reason for a rejection, if that rejection is keeping the catalog out of sync.
     pub(super) fn failure(&self) -> Option<Arc<str>> {
         let of_item = || self.refusals.values().next().map(|refusal| &refusal.cause);
         self.read_refusal.as_ref().or(self.node_refusal.as_ref()).or_else(of_item).cloned()
     }
 
-    /// Returns the items that may differ, services first.
+    /// Returns the dirty items and their revisions, services first.
     pub(super) fn dirty(&self) -> impl Iterator<Item = (&Item, u64)> {
         self.dirty.iter().map(|(item, revision)| (item, *revision))
     }
@@ -297,7 +311,7 @@ impl Sync {
         self.node
     }
 
-    /// Returns whether an open write concerns this service or its checks, or this check.
+    /// Returns whether a pending write involves this service, one of its checks, or the given check.
     pub(super) fn is_busy(&self, service: &str, check: Option<&Item>) -> bool {
         self.writes.values().any(|write| {
             (!service.is_empty() && is_same_id(&write.service, service))
@@ -311,13 +325,13 @@ impl Sync {
         self.number
     }
 
-    /// Returns the number of a request that is not about the registrations.
+    /// Allocates a number for a request that is not part of anti-entropy.
     pub(super) const fn next_number(&mut self) -> u64 {
         self.number += 1;
         self.number
     }
 
-    /// Returns the next step. A comparison counts as begun when this returns [`SyncAction::Read`].
+    /// Returns the next step. Returning [`SyncAction::Read`] starts a comparison.
     pub(super) fn next_action(&mut self, now: Instant) -> SyncAction {
         if self.comparison.is_some() {
             return SyncAction::Wait;
@@ -346,8 +360,11 @@ impl Sync {
         since.map_or(self.next_comparison, |since| since + TIMEOUT)
     }
 
-    /// Gives up requests that have timed out. Returns the error if it should be reported.
+    /// Fails the requests that have timed out. Returns the error if it should be reported.
     pub(super) fn expire_calls(&mut self, now: Instant, rng: &mut Rng) -> Option<Error> {
+        if self.comparison.is_none() && self.writes.is_empty() {
+            return None;
+        }
         let is_overdue = |since: Instant| since + TIMEOUT <= now;
         let comparison = self.comparison.as_ref().is_some_and(|comparison| is_overdue(comparison.since));
         let writes: Vec<_> = self.writes.iter().filter(|(_, write)| is_overdue(write.since)).map(|(n, _)| *n).collect();
@@ -358,7 +375,8 @@ impl Sync {
         self.fail(now, Error::NoAnswer, rng)
     }
 
-    /// Takes the result of one of a comparison's reads. Returns the results of both once they are there.
+    /// Records the result of a read. A comparison makes two reads, and this method returns the catalog state once both
+    /// results have arrived.
     pub(super) fn read(&mut self, number: u64, answer: ReadAnswer) -> Option<CatalogState> {
         let Some(comparison) = &mut self.comparison else { return None };
         match answer {
@@ -378,17 +396,17 @@ impl Sync {
         }
     }
 
-    /// Returns whether this request is one of the open reads.
+    /// Returns whether this request is one of the current comparison's reads.
     pub(super) fn is_read(&self, number: u64) -> bool {
         self.comparison.as_ref().is_some_and(|comparison| comparison.numbers.contains(&number))
     }
 
-    /// Ends a write that has been answered.
+    /// Removes and returns a write that has been answered.
     pub(super) fn finish_write(&mut self, number: u64) -> Option<Write> {
         self.writes.remove(&number)
     }
 
-    /// Notes that a write has succeeded. Items that have changed since stay dirty.
+    /// Records a successful write. Items that changed after the write started stay dirty.
     pub(super) fn handle_written(&mut self, write: &Write) {
         if write.registers && matches!(write.node, NodeRow::Differs | NodeRow::Refused) {
             self.note_node(true);
@@ -400,20 +418,21 @@ impl Sync {
             let Item::Service(id) = item else { continue };
             if !write.registers {
                 // The catalog removes a service together with its checks.
-                let with_it: Vec<_> = self
+                let its_checks: Vec<_> = self
                     .deregistered
                     .iter()
                     .filter(|(_, deregistered)| deregistered.service == *id)
                     .map(|(item, _)| item.clone())
                     .collect();
-                with_it.iter().for_each(|item| self.settle(item));
+                its_checks.iter().for_each(|item| self.settle(item));
             }
         }
     }
 
-    /// Prepares another form of a refused write, if one is left. Returns whether its items are written again at once.
-    /// `has_default_token` says whether a deregistration without a token of its own can fall back to the default one.
-    pub(super) fn try_other_form(&mut self, write: &Write, error: &Error, has_default_token: bool) -> bool {
+    /// Prepares to retry a rejected write with the next fallback, such as another token. Returns whether the write
+    /// should be retried immediately, which requires that a fallback remains. `has_default_token` indicates whether a
+    /// deregistration without a token can use the default token.
+    pub(super) fn try_fallback(&mut self, write: &Write, error: &Error, has_default_token: bool) -> bool {
         if !write.registers {
             let Some(first) = write.items.first().and_then(|(item, _)| self.deregistered.get_mut(item)) else {
                 return false;
@@ -432,8 +451,9 @@ impl Sync {
         true
     }
 
-    /// Notes that the servers refused a write for good. Its items count as out of sync, and are left alone until a comparison
-    /// shows that they still differ. After the first refusal, that comparison comes soon.
+    /// Records that the servers rejected a write and no fallback remains. The write's items count as out of sync. They
+    /// are retried only after a comparison shows that they still differ from the catalog. The first rejection schedules
+    /// an early comparison.
     pub(super) fn handle_refused(&mut self, now: Instant, write: &Write, error: &Error, what: &str, rng: &mut Rng) {
         let cause: Arc<str> = format!("the servers refused {what}: {error}").into();
         let mut is_new = false;
@@ -448,7 +468,8 @@ impl Sync {
         if write.node == NodeRow::Differs {
             (self.node, self.node_refusal) = (NodeRow::Refused, Some(cause));
         }
-        // The catalog may have changed since the last comparison: an operator removed the node, or restored a snapshot.
+        // The catalog may have changed since the last comparison, for example if an operator removed the node or
+        // restored a snapshot.
         let may_be_stale = is_denial(error) || *error == Error::MissingServiceRegistration;
         if is_new && may_be_stale {
             self.next_comparison = self.next_comparison.min(now.max(self.last_comparison + RECHECK_PAUSE));
@@ -461,11 +482,12 @@ impl Sync {
         }
     }
 
-    /// Notes that a request failed that may succeed later. Returns the error if it should be reported.
+    /// Records a failed request and schedules a retry. Returns the error if it should be reported.
     pub(super) fn fail(&mut self, now: Instant, error: Error, rng: &mut Rng) -> Option<Error> {
         self.comparison = None;
         if !is_transient(&error) {
-            self.read_refusal = Some(format!("the servers refused to read the catalog: {error}").into());
+            self.read_refusal =
+                Some(format!("the servers refused this agent's request to read the catalog: {error}").into());
         }
         let retry_at = now + RETRY_INTERVAL + rng.duration(Duration::ZERO, self.scaled(RETRY_INTERVAL));
         if self.is_consistent || self.next_comparison <= now {
@@ -476,7 +498,8 @@ impl Sync {
         (!was_reported).then_some(error)
     }
 
-    /// Notes that a comparison has succeeded. Returns whether the end of a failure should be reported.
+    /// Records a successful comparison and schedules the next one. Returns whether the caller should report that
+    /// syncing has recovered from a failure.
     pub(super) fn finish_comparison(&mut self, now: Instant, interval: Duration, rng: &mut Rng) -> bool {
         let interval = self.scaled(interval);
         self.next_comparison = now + interval + rng.duration(Duration::ZERO, interval);
@@ -486,7 +509,8 @@ impl Sync {
         std::mem::take(&mut self.unreachable_reported)
     }
 
-    /// Retries soon after a failure, as there is a leader again, but not at the same time as all other agents.
+    /// Schedules an earlier retry of a failed sync, because a leader is available again. A random delay keeps the
+    /// agents from all retrying together.
     pub(super) fn handle_new_leader(&mut self, now: Instant, rng: &mut Rng) {
         if !self.is_consistent && self.comparison.is_none() {
             let soon = now + rng.duration(Duration::ZERO, self.scaled(MAX_STAGGER));
@@ -494,13 +518,14 @@ impl Sync {
         }
     }
 
-    /// Compares soon, but not at the same time as all other agents. An open comparison may have read the former catalog.
+    /// Schedules a comparison after a short random delay. Discards any comparison in progress, which may have read the
+    /// catalog before the restore.
     pub(super) fn handle_restore(&mut self, now: Instant, rng: &mut Rng) {
         let soon = now + rng.duration(Duration::ZERO, self.scaled(MAX_STAGGER));
         (self.comparison, self.next_comparison) = (None, self.next_comparison.min(soon));
     }
 
-    /// Compares at once, as what was refused may be allowed.
+    /// Schedules an immediate comparison, because the new token may allow writes that were denied.
     pub(super) fn handle_new_token(&mut self, now: Instant) {
         (self.comparison, self.next_comparison) = (None, now);
     }
@@ -509,12 +534,12 @@ impl Sync {
         self.next_comparison
     }
 
-    /// Extends an interval in a large cluster, so that the load on the servers stays about the same.
+    /// Scales up an interval in a large cluster to limit the load on the servers.
     fn scaled(&self, interval: Duration) -> Duration {
         interval * interval_factor(self.cluster)
     }
 
-    /// Returns whether the catalog is known to agree with all registrations.
+    /// Returns whether the catalog is known to match all registrations.
     pub(super) fn is_settled(&self) -> bool {
         self.is_consistent
             && self.node == NodeRow::Same
@@ -538,13 +563,13 @@ impl Sync {
     }
 }
 
-/// The result of one of a comparison's reads.
+/// The result of a read that belongs to a comparison.
 pub(super) enum ReadAnswer {
     Services(Option<NodeServices>),
     Checks(Vec<Arc<Check>>),
 }
 
-/// Returns whether a request that failed with this error may succeed when it is repeated.
+/// Returns whether a request that failed with this error may succeed on retry.
 pub(super) fn is_transient(error: &Error) -> bool {
     matches!(
         error,
@@ -561,13 +586,13 @@ pub(super) fn is_transient(error: &Error) -> bool {
     )
 }
 
-/// Returns whether the servers refused a request because of its token.
+/// Returns whether the servers rejected a request because of its token.
 fn is_denial(error: &Error) -> bool {
     matches!(error, Error::Lacks { .. } | Error::PermissionDenied | Error::UnknownToken | Error::RootToken)
 }
 
-/// Returns the factor for intervals in a cluster of this size. It grows by one with every doubling beyond
-/// [`SMALL_CLUSTER`].
+/// Returns the multiplier for sync intervals in a cluster of this size. The multiplier grows by one each time the size
+/// doubles beyond [`SMALL_CLUSTER`].
 fn interval_factor(agents: usize) -> u32 {
     if agents <= SMALL_CLUSTER {
         return 1;

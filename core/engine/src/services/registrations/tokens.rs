@@ -1,10 +1,10 @@
-//! The choice of the token that acts for a service or check.
+//! Chooses the ACL token that the agent uses on behalf of a service or check.
 
 use super::registry::Origin;
 use crate::api::acl::ANONYMOUS;
 use crate::config::Acl;
 
-/// The agent's tokens that stand in for the token of a service or check.
+/// The agent's fallback tokens for services and checks that have no token.
 #[derive(Debug, Default)]
 pub(super) struct Tokens {
     pub(super) default: Option<String>,
@@ -12,14 +12,15 @@ pub(super) struct Tokens {
 }
 
 impl Tokens {
-    /// Copies the tokens that the agent has now.
+    /// Copies the agent's current tokens.
     pub(super) fn update(&mut self, acl: &Acl) {
         self.default.clone_from(&acl.token);
         self.config_file.clone_from(&acl.config_file_token);
     }
 
-    /// Returns the token that writes a service or check to the catalog: its `own`, else the one for configuration files if it
-    /// comes from there, else the default token. An empty result stands for the agent's token.
+    /// Returns the token for writing a service or check to the catalog. Prefers `own`, then the token for configuration
+    /// files (if the item came from a file), and then the default token. An empty result means that the agent's token
+    /// is used.
     pub(super) fn of<'a>(&'a self, own: &'a str, origin: Origin) -> &'a str {
         if !own.is_empty() {
             return own;
@@ -28,7 +29,8 @@ impl Tokens {
         of_file.or(self.default.as_deref()).unwrap_or_default()
     }
 
-    /// Returns the token with which an alias check reads another node. A client's check never reads with the agent's token.
+    /// Returns the token that an alias check uses to read another node. If a client registered the check, the agent's
+    /// token is never used.
     pub(super) fn of_alias<'a>(&'a self, own: &'a str, origin: Origin) -> &'a str {
         match self.of(own, origin) {
             "" if origin == Origin::Client => ANONYMOUS,

@@ -1,4 +1,5 @@
-//! Validates service and check definitions from the API and from configuration files, and reports keys that have no effect.
+//! Validates service and check definitions from the API and from configuration files, and reports keys that have no
+//! effect.
 //!
 //! A service that is registered without its check looks healthy. A check that cannot run is therefore rejected, and the error
 //! lists its unknown keys. Other unknown keys are accepted with a warning.
@@ -11,20 +12,20 @@ use crate::config::Local;
 use crate::spelling::nearest;
 
 /// The maximum number of keys that are reported for one object.
-const NAMED: usize = 20;
+const MAX_REPORTED_KEYS: usize = 20;
 
-/// The maximum number of characters of a key that a warning quotes.
+/// The maximum length, in characters, of a key that is quoted in a warning.
 const KEY_CHARS: usize = 64;
 
-/// The keys of one kind of object, in lowercase and without underscores.
+/// The known keys for one kind of object. The keys are in lowercase and have no underscores.
 struct Keys {
     /// The name of the object in warnings.
     object: &'static str,
     known: &'static [&'static str],
-    /// Keys that Consul supports and that have no effect in Lictor.
+    /// The keys that Consul supports but Lictor ignores.
     without_effect: &'static [&'static str],
-    /// The subset of `without_effect` that is rejected in API requests. Clients would rely on these features, and do not see the
-    /// warning in the log.
+    /// The keys in `without_effect` that cause an API request to be rejected. An API client does not see the warning in
+    /// the log, and would assume that the feature works.
     refused_to_clients: &'static [&'static str],
 }
 
@@ -96,13 +97,14 @@ const CHECK: Keys = Keys {
 const CHECK_OF_SERVICE: Keys = Keys { object: "service's check", ..CHECK };
 
 /// A warning about a key that has no effect.
-struct Remark {
+struct KeyWarning {
     text: String,
     /// Whether the key is unknown, and therefore possibly misspelled.
     is_unknown: bool,
 }
 
-/// Returns whether a field is set to something other than its zero value. `typical` is the default kind of service.
+/// Returns whether a field is set to something other than its zero value. The string `typical` counts as unset, because
+/// it is the default kind of service.
 #[must_use]
 pub fn is_set(value: &Value) -> bool {
     match value {
@@ -133,7 +135,7 @@ pub fn judge_service(value: &Value, service: &ServiceDefinition, origin: Origin)
     let name = if service.id.is_empty() { &service.name } else { &service.id };
     let refused = |why: String| format!("Failed to register service '{name}': {why}");
     if origin == Origin::Client
-        && let Some(key) = SERVICE.promise(value)
+        && let Some(key) = SERVICE.unsupported_key(value)
     {
         return Err(refused(format!("{key} is not supported in this release")));
     }
@@ -146,7 +148,8 @@ pub fn judge_service(value: &Value, service: &ServiceDefinition, origin: Origin)
     let listed = of("checks").and_then(Value::as_array).into_iter().flatten().filter(|check| !check.is_null());
     for (value, check) in listed.chain(of("check")).zip(&service.checks) {
         let own = CHECK_OF_SERVICE.remarks(value);
-        // A definition with nothing to run is not a check. If it has an unknown key, it is probably a check with a typo.
+        // A definition with nothing to run is not a check. However, an unknown key suggests that it was meant as a
+        // check and has a typo.
         if !super::names_a_kind(check) && own.iter().any(|remark| remark.is_unknown) {
             return Err(refused(with_remarks("a check does not specify what to run", &own)));
         }
@@ -166,7 +169,12 @@ pub fn judge_check(value: &Value, check: &CheckDefinition, origin: Origin) -> Re
     judge(&definitions, name, CHECK.remarks(value), origin)
 }
 
-fn judge(definitions: &Definitions, name: &str, remarks: Vec<Remark>, origin: Origin) -> Result<Vec<String>, String> {
+fn judge(
+    definitions: &Definitions,
+    name: &str,
+    remarks: Vec<KeyWarning>,
+    origin: Origin,
+) -> Result<Vec<String>, String> {
     // Allow script checks here: the agent decides whether they are enabled.
     let options = Local { script_checks: true, ..Local::default() };
     let judged = super::judge(definitions, &options, origin);
@@ -174,7 +182,7 @@ fn judge(definitions: &Definitions, name: &str, remarks: Vec<Remark>, origin: Or
     Ok(remarks.into_iter().map(|remark| format!("'{name}': {}", remark.text)).collect())
 }
 
-fn with_remarks(why: &str, remarks: &[Remark]) -> String {
+fn with_remarks(why: &str, remarks: &[KeyWarning]) -> String {
     let texts: Vec<_> = remarks.iter().map(|remark| &*remark.text).collect();
     if texts.is_empty() { why.to_owned() } else { format!("{why} ({})", texts.join(", ")) }
 }
@@ -185,8 +193,8 @@ fn field<'v>(value: &'v Value, name: &str) -> Option<&'v Value> {
 }
 
 impl Keys {
-    /// Returns warnings about the keys of an object that have no effect, up to `NAMED` of them.
-    fn remarks(&self, value: &Value) -> Vec<Remark> {
+    /// Returns a warning for each key of the object that has no effect. Returns at most `MAX_REPORTED_KEYS` warnings.
+    fn remarks(&self, value: &Value) -> Vec<KeyWarning> {
         let fields = value.as_object().into_iter().flatten();
         let remarks = fields.filter_map(|(key, value)| {
             let plain = plain(key);
@@ -202,19 +210,20 @@ impl Keys {
             } else {
                 format!("no effect in this release: {key} of the {object}")
             };
-            Some(Remark { text, is_unknown })
+            Some(KeyWarning { text, is_unknown })
         });
-        remarks.take(NAMED).collect()
+        remarks.take(MAX_REPORTED_KEYS).collect()
     }
 
-    /// Returns the first key of an object that requests an unsupported feature listed in `refused_to_clients`.
-    fn promise<'v>(&self, value: &'v Value) -> Option<&'v str> {
+    /// Returns the first key of the object that requests an unsupported feature. `refused_to_clients` lists these
+    /// features.
+    fn unsupported_key<'v>(&self, value: &'v Value) -> Option<&'v str> {
         let mut fields = value.as_object()?.iter();
-        let promises = |key: &str, value: &Value| key != "kind" || is_mesh_kind(value);
+        let requests_feature = |key: &str, value: &Value| key != "kind" || is_mesh_kind(value);
         fields
             .find(|(key, value)| {
                 let key = plain(key);
-                self.refused_to_clients.contains(&&*key) && is_set(value) && promises(&key, value)
+                self.refused_to_clients.contains(&&*key) && is_set(value) && requests_feature(&key, value)
             })
             .map(|(key, _)| &**key)
     }
@@ -232,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn empty_values_ask_for_nothing() {
+    fn empty_values_count_as_unset() {
         for nothing in [
             json!(null),
             json!(""),

@@ -1,13 +1,14 @@
-//! Authorization of catalog writes, by their effect on the stored rows.
+//! Authorization of catalog writes, based on their effect on the stored rows.
 //!
-//! Every row has one owner: a node owns its entry and its own checks, and a service owns its instances and their checks. Writing a row
-//! needs write access to the owner that the row has in the store and to the owner that it will have. Deleting a row needs write access
-//! to its owner or to its node. Rows that go with a deleted row need no permission of their own.
+//! Every row has one owner. A node owns its entry and its node-level checks, and a service owns its instances and their
+//! checks. Writing a row requires write access to both its current owner and its new owner. Deleting a row requires
+//! write access to its owner or to its node. Rows that are removed by a cascading delete require no further permission.
 //!
-//! Registrations, deregistrations and transactions all use [`Judge`]. A refusal never tells a missing row from one that the caller
-//! may not read, and it names a stored owner only if the caller may read that owner.
+//! Registrations, deregistrations and transactions all use [`Judge`]. A "permission denied" error does not reveal
+//! whether a row is missing or unreadable. The error names the owner of a stored row only if the caller may read that
+//! owner.
 //!
-//! Consul 0.7 has no rules for nodes, so without `acl_enforce_version_8` only services are guarded.
+//! Consul 0.7 has no node rules, so only services are protected unless `acl_enforce_version_8` is set.
 
 use super::need::rule;
 use crate::api::catalog::{Check, Deregistration, Node, Registration, Service};
@@ -19,11 +20,12 @@ use crate::state::store::catalog::Name;
 /// The result of a permission check. The error is the rule that the caller lacks.
 pub(super) type Verdict = Result<(), String>;
 
-/// The permission checks of one request.
+/// Checks the permissions for the catalog writes of one request.
 pub(super) struct Judge<'a> {
     authority: &'a Authority,
     store: &'a Store,
-    /// The services that earlier parts of the request write, by node and ID. The caller may write all of them.
+    /// The services that earlier parts of the request have written. Each entry is a node name and a service ID. The
+    /// caller has write access to all of these services.
     written: Vec<(Name, Name)>,
 }
 
@@ -32,7 +34,7 @@ impl<'a> Judge<'a> {
         Self { authority, store, written: Vec::new() }
     }
 
-    /// Checks a registration. With `keeps_node`, an existing node stays as it is.
+    /// Checks a registration. If `keeps_node` is true, the registration does not modify an existing node.
     pub(super) fn register(mut self, registration: &Registration, keeps_node: bool) -> Verdict {
         let Registration { node, service, checks } = registration;
         if !self.authority.has_version_8() {
@@ -41,21 +43,21 @@ impl<'a> Judge<'a> {
         if let Some(service) = service {
             self.set_service(&node.name, service)?;
         }
-        // A service or check may come with an unchanged copy of its node.
+        // A service or check registration may include an unchanged copy of its node.
         let is_unchanged = self.store.node(&node.name).is_some_and(|stored| keeps_node || is_same(stored, node));
         if !is_unchanged || service.is_none() && checks.is_empty() {
             self.write_node(&node.name)?;
         }
         if !is_unchanged {
-            self.take_node_id(node)?;
+            self.check_node_id_takeover(node)?;
         }
-        // A check may name another node than the registration does.
+        // A check may name a different node than the registration.
         checks.iter().try_for_each(|check| self.set_check(or_else(&check.node, &node.name), check))
     }
 
     /// Checks a deregistration.
     pub(super) fn deregister(self, Deregistration { node, service_id, check_id }: &Deregistration) -> Verdict {
-        // The store looks at the fields in this order.
+        // The store evaluates the fields in the same order.
         let owner = match (service_id.as_str(), check_id.as_str()) {
             ("", "") => return self.write_node(node),
             ("", id) => self.owner_of_check(node, id),
@@ -64,12 +66,12 @@ impl<'a> Judge<'a> {
         self.delete_from_node(node, owner)
     }
 
-    /// Checks an operation of a transaction that writes or deletes. Operations must be checked in their order.
+    /// Checks a write or delete operation of a transaction. Operations must be checked in order.
     pub(super) fn operate(&mut self, verb: &CatalogVerb, record: &Record) -> Verdict {
         let deletes = matches!(verb, CatalogVerb::Delete | CatalogVerb::DeleteCas);
         match record {
             Record::Node(node) if deletes => self.delete_node(node),
-            Record::Node(node) => self.write_node(&node.name).and_then(|()| self.take_node_id(node)),
+            Record::Node(node) => self.write_node(&node.name).and_then(|()| self.check_node_id_takeover(node)),
             Record::Service(service) if deletes => {
                 let owner = self.owner_of_service(&service.node, or_else(&service.id, &service.name));
                 self.delete_in_transaction(&service.node, owner, &service.name)
@@ -83,8 +85,9 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Checks the other nodes that have the ID which a node gets. The write renames such a node, or takes over lookups by that ID.
-    fn take_node_id(&self, node: &Node) -> Verdict {
+    /// Checks that the caller may write every other node with the same ID as `node`. Writing `node` would rename such a
+    /// node, or would make lookups by that ID return `node` instead.
+    fn check_node_id_takeover(&self, node: &Node) -> Verdict {
         let has_id = |stored: &Node| stored.id.eq_ignore_ascii_case(&node.id);
         if node.id.is_empty() || self.store.node(&node.name).is_some_and(|stored| has_id(stored)) {
             return Ok(());
@@ -105,7 +108,7 @@ impl<'a> Judge<'a> {
     fn set_check(&self, node: &str, check: &Check) -> Verdict {
         if check.service_id.is_empty() {
             self.write_node(node)?;
-            // The store keeps this name, and lists the check among those of that service.
+            // The store keeps `service_name` and lists the check under that service.
             self.write_named_service(&check.service_name)?;
         } else if !self.written.contains(&(Name::of(node), Name::of(&check.service_id))) {
             match self.owner_of_service(node, &check.service_id) {
@@ -131,13 +134,14 @@ impl<'a> Judge<'a> {
         }
         targets.try_for_each(|target| {
             self.write_stored_node(&target.name)?;
-            // Without rules for nodes, nothing else would protect the services.
+            // Without node rules, nothing else would protect the node's services.
             let guarded = self.store.services_of(&target.name).filter(|_| !self.authority.has_version_8());
             guarded.into_iter().try_for_each(|service| self.write_stored_service(&service.name))
         })
     }
 
-    /// Checks the deletion of a service or check by a transaction. `claimed` is the service that the operation names.
+    /// Checks a transaction operation that deletes a service or check. `claimed` is the service that the operation
+    /// names.
     fn delete_in_transaction(&self, node: &str, owner: Option<Owner<'_>>, claimed: &str) -> Verdict {
         match owner {
             Some(Owner::Service(name)) if !self.authority.has_version_8() => self.write_stored_service(name),
@@ -147,7 +151,7 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Checks the deletion of a service or check that has this owner, or does not exist.
+    /// Checks the deletion of a service or check. `owner` is `None` if the row does not exist.
     fn delete_from_node(&self, node: &str, owner: Option<Owner<'_>>) -> Verdict {
         match owner {
             Some(Owner::Service(name)) if self.authority.may_write_service(name) => Ok(()),
@@ -155,7 +159,8 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Returns whether a write to a missing row may go ahead: the caller could write such a row, and no row is hidden from the caller.
+    /// Returns whether the caller is allowed to know that a row does not exist. A write to the row would reveal this.
+    /// The caller needs permission to write such a row and to read all rows of the node.
     fn may_learn_absence(&self, node: &str, claimed_service: &str) -> bool {
         let may_write = self.authority.may_write_node(node)
             || !claimed_service.is_empty() && self.authority.may_write_service(claimed_service);
@@ -171,7 +176,7 @@ impl<'a> Judge<'a> {
         if check.service_id.is_empty() {
             return Some(Owner::Node);
         }
-        // The check keeps the former name of a service that was renamed.
+        // The check's `service_name` is outdated if its service was renamed.
         self.owner_of_service(node, &check.service_id).or(Some(Owner::Service(&check.service_name)))
     }
 
@@ -179,7 +184,8 @@ impl<'a> Judge<'a> {
         require(self.authority.may_write_node(name), || rule("node", name, "write"))
     }
 
-    /// Checks write access to a service that the request names. An empty name is left to validation.
+    /// Checks write access to a service that the request names. An empty name passes, because validation handles that
+    /// case.
     fn write_named_service(&self, name: &str) -> Verdict {
         require(name.is_empty() || self.authority.may_write_service(name), || rule("service", name, "write"))
     }
@@ -206,7 +212,8 @@ enum Owner<'a> {
     Service(&'a str),
 }
 
-/// The missing rule, when its name would reveal an object that the caller may not read.
+/// A placeholder for the required ACL rule in a "permission denied" error. It is used if the real rule would reveal an
+/// object that the caller may not read.
 const HIDDEN_OWNER: &str = "write access to the service or node that owns an ID in the request";
 
 /// Returns whether the caller may read every service and check that a node could have.
@@ -214,8 +221,8 @@ pub(super) fn sees_whole_node(authority: &Authority, node: &str) -> bool {
     authority.may_read_node(node) && authority.may_read_all_services()
 }
 
-/// Returns the stored nodes that an operation may refer to. Several nodes can share an ID, and an earlier operation of the same
-/// transaction can change which of them the store finds first.
+/// Returns all stored nodes that an operation could refer to. Several nodes can share an ID. An earlier operation in
+/// the same transaction can change which node the store finds first.
 pub(super) fn nodes_named_by<'a>(store: &'a Store, node: &'a Node) -> impl Iterator<Item = &'a Node> {
     let by_id = (node.name.is_empty() && !node.id.is_empty()).then(|| store.nodes());
     let by_id = by_id.into_iter().flatten().filter(|stored| stored.id.eq_ignore_ascii_case(&node.id));
@@ -226,12 +233,12 @@ pub(super) fn require(is_allowed: bool, rule: impl FnOnce() -> String) -> Verdic
     if is_allowed { Ok(()) } else { Err(rule()) }
 }
 
-/// Returns a field, or the default that the store fills in if the field is empty.
+/// Returns `field`, or `default` if `field` is empty. `default` is the value that the store would fill in.
 pub(super) fn or_else<'a>(field: &'a str, default: &'a str) -> &'a str {
     if field.is_empty() { default } else { field }
 }
 
-/// Returns whether a registration leaves a node's entry as it is.
+/// Returns whether a registration leaves a node's entry unchanged.
 fn is_same(stored: &Node, node: &Node) -> bool {
     *stored == Node { create_index: stored.create_index, modify_index: stored.modify_index, ..node.clone() }
 }

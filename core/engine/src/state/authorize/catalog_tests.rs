@@ -1,3 +1,5 @@
+//! Tests of the authorization of catalog writes, in registrations and in transactions.
+
 use std::sync::Arc;
 
 use super::*;
@@ -36,7 +38,8 @@ fn on_own(service: Option<Service>, checks: Vec<Check>) -> Registration {
     Registration { node: node("own"), service, checks }
 }
 
-/// The node `own` has a check, `web-1` of `web`, and two instances of `pay`, one of them with the ID `web`.
+/// Returns a store in which the node `own` has a node check, the instance `web-1` of `web`, and two instances of `pay`.
+/// One instance of `pay` has the ID `web`.
 fn store() -> Store {
     let mut store = Store::default();
     store.apply(Index(1), Command::Upgrade { to: Protocol::V9 });
@@ -76,7 +79,7 @@ fn of_service(service: Service) -> Record {
 }
 
 #[test]
-fn check_needs_its_stored_owner_and_its_new_owner_on_every_path() {
+fn check_write_needs_access_to_old_and_new_owner() {
     let by_name = |name: &str| Check { name: name.to_owned(), ..check("", "web-1") };
     let forged = Check { service_name: "pay".to_owned(), ..check("new", "") };
     let cases: [(&[&str], Check, bool); 12] = [
@@ -102,7 +105,7 @@ fn check_needs_its_stored_owner_and_its_new_owner_on_every_path() {
 }
 
 #[test]
-fn service_needs_its_stored_name_after_the_id_is_filled_in() {
+fn service_write_needs_access_to_stored_service_with_defaulted_id() {
     for (id, expected) in [("web-1", true), ("web-2", true), ("", false), ("PAY-1", false)] {
         assert_eq!(register(&[WEB], &on_own(Some(service(id, "web")), Vec::new())).is_ok(), expected, "{id}");
         assert_eq!(is_allowed(&[WEB], CatalogVerb::Set, of_service(service(id, "web"))), expected, "{id}");
@@ -117,7 +120,7 @@ fn check_may_belong_to_a_service_of_the_same_request() {
 }
 
 #[test]
-fn deletion_follows_the_stored_row() {
+fn deletion_is_authorized_by_the_stored_owner() {
     for verb in [CatalogVerb::Delete, CatalogVerb::DeleteCas] {
         let may_delete = |rules: &[&str], record| is_allowed(rules, verb.clone(), record);
         assert!(!may_delete(&[], of_check(check("serfHealth", "nothing"))));
@@ -126,7 +129,7 @@ fn deletion_follows_the_stored_row() {
         assert!(may_delete(&[WEB], of_check(check("web-up", ""))));
         assert!(may_delete(&[NODE], of_service(service("pay-1", ""))));
         assert!(may_delete(&[NODE], Record::Node(Arc::new(node("own")))), "its services are a cascade");
-        // The deletion of a missing row succeeds only for a caller who could have listed it.
+        // Deleting a missing row succeeds only if the caller could have listed that row.
         assert!(!may_delete(&[WEB], of_service(service("nothing", "web"))));
         assert!(!may_delete(&[READ_ALL], of_service(service("nothing", "web"))));
         assert!(may_delete(&[WEB, READ_ALL], of_service(service("nothing", "web"))));
@@ -134,7 +137,7 @@ fn deletion_follows_the_stored_row() {
 }
 
 #[test]
-fn node_alone_needs_write_access_even_if_it_is_unchanged() {
+fn node_only_registration_needs_write_access_even_if_unchanged() {
     assert!(register(&[READ_ALL], &on_own(None, Vec::new())).is_err());
     assert_eq!(register(&[NODE], &on_own(None, Vec::new())), Ok(()));
 }
@@ -144,7 +147,8 @@ fn node_id_gives_no_access_to_another_node() {
     let renamed = Registration { node: Node { name: "own-2".to_owned(), ..node("other") }, ..Registration::default() };
     assert_eq!(register(&[NODE], &renamed), Err(HIDDEN_OWNER.to_owned()));
 
-    // The caller's node has the same ID and is found first. The second deletion would find the other node.
+    // The caller's node has the same ID as another node and is found first. The second deletion would find the other
+    // node.
     let mut store = store();
     let twin = Node { name: "a".to_owned(), ..node("other") };
     let set = CatalogOp { verb: CatalogVerb::Set, record: Record::Node(Arc::new(twin)) };
@@ -155,7 +159,7 @@ fn node_id_gives_no_access_to_another_node() {
 }
 
 #[test]
-fn refusal_names_only_readable_owners() {
+fn denial_names_only_readable_owners() {
     let takeover = on_own(None, vec![check("pay-up", "web-1")]);
     assert_eq!(register(&[WEB], &takeover), Err(HIDDEN_OWNER.to_owned()));
     assert_eq!(register(&[WEB, READ_ALL], &takeover), Err(rule("service", "pay", "write")));

@@ -1,4 +1,5 @@
-//! Authorization of the jobs that run named commands. `rules/acl/commands.rs` has the names of their keys, events and sessions.
+//! Authorization of remote execution jobs that run named commands. `rules/acl/commands.rs` defines the names of their
+//! keys, events and sessions.
 
 use super::need::rule;
 use crate::api::exec::{NAMED_EVENT_PREFIX, NAMED_SESSION_PREFIX};
@@ -6,13 +7,14 @@ use crate::api::session::{Behavior, NewSession, Session};
 use crate::api::{Request, acl};
 use crate::rules::acl::{Authority, command_of_job_key};
 
-/// Returns the named command of a new session. A `command` rule allows only sessions that expire and take their keys along.
+/// Returns the name of the command that a new session is for. The session must have a TTL and must delete its keys when
+/// it ends, because a `command` rule allows only such sessions.
 pub(super) fn command_of_new_session(session: &NewSession) -> Option<&str> {
     let is_ephemeral = session.ttl.duration().is_some() && Behavior::named(&session.behavior) == Some(Behavior::Delete);
     session.name.strip_prefix(NAMED_SESSION_PREFIX).filter(|_| is_ephemeral)
 }
 
-/// Returns whether a session belongs to a named command that the caller may run.
+/// Returns whether a session belongs to a named command, and the caller may run that command.
 pub(super) fn runs_command_of(authority: &Authority, session: &Session) -> bool {
     session.name.strip_prefix(NAMED_SESSION_PREFIX).is_some_and(|command| authority.may_run_command(command.as_bytes()))
 }
@@ -28,7 +30,7 @@ pub(super) fn rule_for_event(name: &str) -> String {
     command.map_or_else(|| rule("event", name, "write"), |command| rule("command", command, "write"))
 }
 
-/// Returns whether a request stores rules for named commands, which servers before protocol 10 cannot read.
+/// Returns whether a request stores rules for named commands. Servers older than protocol 10 cannot parse these rules.
 pub(crate) fn stores_command_rules(request: &Request) -> bool {
     let Request::Acl(acl::Request::Change(change)) = request else { return false };
     matches!(&**change, acl::Change::SetPolicy(policy) if policy.rules.syntax.has_command_rules(&policy.rules.text))

@@ -1,4 +1,4 @@
-//! Filters answers: results that the caller may not read are left out, as if they did not exist.
+//! ACL filtering of responses. Results that the caller may not read are omitted, as if they did not exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -18,10 +18,11 @@ use crate::state::prepared::REDACTED;
 use crate::state::store::txn::prepare;
 use crate::state::store::{QueryResult, Store};
 
-/// Removes from an answer to `request` what the caller may not read.
+/// Filters the answer to `request`, removing the results that the caller may not read.
 ///
 /// # Errors
-/// Fails if the request reads one prepared query that the caller may not read: whoever has its ID knows that it exists.
+/// Fails if the request reads a single prepared query and the caller may not read that query. The error reveals
+/// nothing, because a caller with the query's ID already knows that the query exists.
 pub(crate) fn filter(
     authority: &Authority,
     store: &Store,
@@ -31,7 +32,7 @@ pub(crate) fn filter(
     if authority.may_manage() {
         return Ok(());
     }
-    let was_there = !answer.is_empty();
+    let had_results = !answer.is_empty();
     let Ok(response) = &mut answer.reply else { return Ok(()) };
     match response {
         Response::KvEntries(Read { value: entries, .. }) => entries.retain(|entry| authority.may_read_key(&entry.key)),
@@ -81,24 +82,26 @@ pub(crate) fn filter(
             tokens.iter_mut().for_each(|token| REDACTED.clone_into(&mut token.id));
         }
         Response::AclRecords(_) => {}
-        // Only management tokens list tokens; whoever reads one token knows its secret.
+        // Only management tokens can list tokens, and a caller that reads a single token already knows its secret.
         Response::Tokens(_) | Response::TokenUnchanged | Response::AclChanges(_) => {}
-        // A response without a rule is shown to nobody.
+        // Deny any response type that has no filter.
         _ => return Err(Error::PermissionDenied),
     }
-    if answer.is_empty() && (was_there || !may_read_target(authority, request)) {
-        answer.index = answer.index.max(index_of_nothing(store, request));
+    if answer.is_empty() && (had_results || !may_read_target(authority, request)) {
+        answer.index = answer.index.max(empty_result_index(store, request));
     }
     Ok(())
 }
 
-/// Returns whether a name in a key listing was cut at the separator, and so stands for all keys below it.
+/// Returns whether a name in a key listing is a folder. A folder is a name that was truncated at the separator, and it
+/// represents all keys under it.
 fn is_folder(request: &Request, name: &[u8]) -> bool {
     let Request::Kv(kv::Request::Keys { prefix, separator, .. }) = request else { return false };
     !separator.is_empty() && name.strip_prefix(&prefix[..]).is_some_and(|rest| rest.ends_with(separator))
 }
 
-/// Returns the services, with their tags, of the readable nodes that have this metadata. Counting other nodes would reveal their metadata.
+/// Returns the services and their tags, for all nodes that have this metadata. Nodes that the caller may not read are
+/// excluded, because including them would reveal their metadata.
 fn services_on_readable_nodes(authority: &Authority, store: &Store, meta: &Meta) -> BTreeMap<String, Vec<String>> {
     let has_meta = |node: &Node| meta.iter().all(|(key, value)| node.meta.get(key) == Some(value));
     let nodes = store.nodes().filter(|node| has_meta(node) && authority.may_read_node(&node.name));
@@ -118,8 +121,8 @@ fn sees_secrets(authority: &Authority) -> bool {
     authority.acl_access() >= Access::Write
 }
 
-/// Returns the index of an empty result. A more precise one would reveal that something is hidden.
-fn index_of_nothing(store: &Store, request: &Request) -> Index {
+/// Returns the index to report for an empty result. A more precise index would reveal that results are hidden.
+fn empty_result_index(store: &Store, request: &Request) -> Index {
     let changed = match request {
         Request::Kv(_) => store.kv_changed(),
         // This list has a precise index even when it is empty.
@@ -132,13 +135,13 @@ fn index_of_nothing(store: &Store, request: &Request) -> Index {
     changed.max(store.restored_at())
 }
 
-/// Filters the result of a transaction. If some of its operations are not allowed, only their errors are left.
+/// Filters the outcome of a transaction. If any operation is denied, the outcome contains only errors.
 fn filter_txn(authority: &Authority, store: &Store, request: &Request, outcome: &mut Outcome) {
     if let Request::Txn(txn) = request
         && let denied = denied_ops(authority, store, txn)
         && !denied.is_empty()
     {
-        // Errors that do not depend on the store are added; nothing else was tried.
+        // No operation was executed, so add only the errors that do not depend on the store.
         let faults = prepare(&txn.ops, |_, _| None).err().unwrap_or_default();
         *outcome = Outcome { faults: merge(faults, denied), ..Outcome::default() };
         return;
@@ -146,7 +149,7 @@ fn filter_txn(authority: &Authority, store: &Store, request: &Request, outcome: 
     redact_outcome(authority, outcome);
 }
 
-/// Removes from a transaction's results what the caller may not read.
+/// Filters a transaction's outcome, removing the results that the caller may not read.
 pub(crate) fn redact_outcome(authority: &Authority, outcome: &mut Outcome) {
     if !authority.may_manage() {
         outcome.results.retain(|result| match result {
@@ -168,7 +171,7 @@ fn may_read_check(authority: &Authority, check: &Check) -> bool {
     authority.may_read_node(&check.node) && authority.may_read_service(&check.service_name)
 }
 
-/// Removes from what an agent says of itself what the caller may not read.
+/// Filters a response about the agent's local state, removing the items that the caller may not read.
 pub(crate) fn filter_local(authority: &Authority, response: &mut Response) {
     if !authority.has_version_8() {
         return;
@@ -182,7 +185,7 @@ pub(crate) fn filter_local(authority: &Authority, response: &mut Response) {
         }),
         Response::LocalHealth(services) => {
             services.retain(|(service, _)| authority.may_read_service(&service.name));
-            // The node's checks count for the health of the service, but what they say is the node's.
+            // Node checks affect the service's health, but their output and notes require read access to the node.
             let checks = services.iter_mut().flat_map(|(_, checks)| checks);
             for check in checks.filter(|check| check.service_id.is_empty() && !authority.may_read_node(&check.node)) {
                 (check.output, check.notes) = Default::default();
@@ -193,7 +196,8 @@ pub(crate) fn filter_local(authority: &Authority, response: &mut Response) {
     }
 }
 
-/// Returns a hash of the part of an answer that the caller may see and that passes its filter. The answer's index does not count.
+/// Returns a hash of the results that the caller would receive, after both ACL filtering and the request's filter. The
+/// hash excludes the answer's index.
 pub(crate) fn fingerprint(
     authority: &Authority,
     store: &Store,
@@ -203,9 +207,9 @@ pub(crate) fn fingerprint(
 ) -> u64 {
     let mut visible = answer.clone();
     let mut hasher = DefaultHasher::new();
-    // What was restored may have the indexes that something else had before.
+    // After a restore, different data may have the same indexes as before.
     store.restored_at().hash(&mut hasher);
-    // What has changed has another modify index. Only where there is none, the whole text must tell.
+    // A changed row has a new modify index, so hashing that index is enough. Other responses are hashed in full.
     let hash_node = |node: &Node, hasher: &mut DefaultHasher| (&node.name, node.modify_index).hash(hasher);
     let hash_service = |service: &Service, hasher: &mut DefaultHasher| {
         (&service.node, &service.id, service.modify_index).hash(hasher);
@@ -245,13 +249,14 @@ pub(crate) fn fingerprint(
     hasher.finish()
 }
 
-/// Returns the index from which on an answer is news to the caller. What it may not read never is, as if it were not there.
+/// Returns `changed` if the caller may read the request's target, and 0 otherwise. The result is the index of the last
+/// change that the caller can see.
 pub(crate) fn visible_change(authority: &Authority, request: &Request, changed: Index) -> Index {
     if may_read_target(authority, request) { changed } else { Index(0) }
 }
 
-/// Returns the index at which the rules of the token with this secret last changed, if the answer to a request is a filtered list.
-/// The index of a single key stays its modify index, which clients use for check-and-set.
+/// Returns the index at which the token's rules last changed. Returns 0 unless the request's result is a filtered list.
+/// A read of a single key must report the key's modify index, which clients use for check-and-set.
 pub(crate) fn rules_index(store: &Store, secret: &str, request: &Request) -> Index {
     match request {
         Request::Kv(kv::Request::Get { .. } | kv::Request::GetWithTtl { .. }) | Request::Txn(_) | Request::Acl(_) => {
@@ -261,7 +266,8 @@ pub(crate) fn rules_index(store: &Store, secret: &str, request: &Request) -> Ind
     }
 }
 
-/// Returns whether the caller may read the key, service or node that a request names. True if it names none.
+/// Returns whether the caller may read the key, service or node that a request names. Returns `true` if the request has
+/// no such target.
 pub(crate) fn may_read_target(authority: &Authority, request: &Request) -> bool {
     match request {
         Request::Kv(kv::Request::Get { key, .. } | kv::Request::GetWithTtl { key, .. }) => authority.may_read_key(key),
@@ -277,8 +283,8 @@ pub(crate) fn may_read_target(authority: &Authority, request: &Request) -> bool 
     }
 }
 
-/// Removes queries that the caller may not read, and redacts the tokens of the others. A query that no rule applies to
-/// is never listed, but shown to whoever knows its ID.
+/// Removes the prepared queries that the caller may not read, and redacts the tokens of the remaining queries. A query
+/// that no rule applies to is omitted from listings, but any caller that knows its ID can read it.
 fn filter_queries(authority: &Authority, request: &Request, queries: &mut Queries) -> Result<(), Error> {
     if sees_secrets(authority) {
         return Ok(());
@@ -293,15 +299,15 @@ fn lacks_query(authority: &Authority) -> Error {
     lacks(authority, "the query:read permission for the query's name".to_owned())
 }
 
-/// Returns a query as the caller may see it.
+/// Returns a prepared query, with its token redacted unless the caller may read secrets.
 ///
 /// # Errors
-/// Fails if the caller may not read it.
+/// Fails if the caller may not read the query.
 pub(crate) fn show_query(authority: &Authority, mut query: Arc<Query>) -> Result<Arc<Query>, Error> {
     if sees_secrets(authority) {
         return Ok(query);
     }
-    // As in Consul, a rule or a management token must allow it.
+    // As in Consul, access requires a matching rule or a management token.
     if !governed_by(&query).is_some_and(|name| authority.may_read_query(name)) {
         return Err(lacks_query(authority));
     }

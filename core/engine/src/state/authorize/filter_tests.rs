@@ -1,3 +1,5 @@
+//! Tests that responses omit the results that the caller may not read.
+
 use std::collections::BTreeMap;
 
 use super::*;
@@ -9,8 +11,9 @@ use crate::api::{self, Read, ReadOptions, Response, kv};
 use crate::rules::acl::{Access, Policy};
 use crate::state::store::{Command, StoreQuery, kv as stored};
 
-/// May read keys below `pub/`, write those below `own/`, see the service `web`, and see queries whose names begin with `prod-`.
-fn somebody() -> Authority {
+/// Returns permissions to read keys under `pub/`, write keys under `own/`, read the service `web`, and read queries
+/// whose names start with `prod-`.
+fn limited_caller() -> Authority {
     let mut policy = Policy::default();
     policy.keys.insert("pub/", Access::Read);
     policy.keys.insert("own/", Access::Write);
@@ -27,13 +30,13 @@ fn list() -> Request {
     kv::Request::List { prefix: "".into(), read: read() }.into()
 }
 
-/// What is left of an answer, with its index.
+/// Filters a response for `limited_caller`, and returns the remaining response with its index.
 fn seen_in(store: &Store, request: &Request, response: Response) -> Result<(Response, Index), Error> {
     let mut answer = QueryResult { index: Index(5), changed: Index(5), reply: Ok(response) };
     let mut untouched = answer.clone();
     filter(&Authority::everything(), store, request, &mut untouched)?;
     assert_eq!(untouched, answer, "who manages sees all");
-    filter(&somebody(), store, request, &mut answer)?;
+    filter(&limited_caller(), store, request, &mut answer)?;
     Ok((answer.reply?, answer.index))
 }
 
@@ -107,7 +110,7 @@ fn unreadable_key_has_index_of_missing_key() {
     let (hidden, absent) = (get("secret"), get("nosuch"));
     let mut answer = store.read(StoreQuery::of(&hidden).unwrap()).unwrap();
     assert_eq!(answer.index, Index(2));
-    filter(&somebody(), &store, &hidden, &mut answer).unwrap();
+    filter(&limited_caller(), &store, &hidden, &mut answer).unwrap();
     let nothing = store.read(StoreQuery::of(&absent).unwrap()).unwrap();
     assert_eq!((answer.index, answer.reply), (nothing.index, nothing.reply));
 }
@@ -127,7 +130,7 @@ fn unreadable_service_has_index_of_missing_service() {
     };
     let mut answer = store.read(StoreQuery::of(&of("db")).unwrap()).unwrap();
     assert_eq!(answer.index, Index(2));
-    filter(&somebody(), &store, &of("db"), &mut answer).unwrap();
+    filter(&limited_caller(), &store, &of("db"), &mut answer).unwrap();
     let nothing = store.read(StoreQuery::of(&of("nosuch")).unwrap()).unwrap();
     assert_eq!((answer.index, answer.reply), (nothing.index, nothing.reply));
 }
@@ -160,7 +163,7 @@ fn unreadable_services_are_left_out() {
 }
 
 #[test]
-fn checks_follow_their_service() {
+fn checks_are_filtered_by_their_service() {
     let request = Request::Health(health::Request::Node { name: "n".to_owned(), read: read() });
     let checks = |names: &[&str]| Response::Checks(Read::new(names.iter().map(|name| check(name)).collect()));
     assert_eq!(seen(&request, checks(&["", "db", "web", "consul"])), checks(&["", "web", "consul"]));
@@ -184,7 +187,7 @@ fn op(verb: Verb, key: &'static str) -> Op {
 }
 
 fn denied(ops: Vec<Op>) -> Vec<usize> {
-    let faults = denied_ops(&somebody(), &Store::default(), &txn::Request { ops, read: read() });
+    let faults = denied_ops(&limited_caller(), &Store::default(), &txn::Request { ops, read: read() });
     assert!(faults.iter().all(|fault| fault.what == "Permission denied"), "{faults:?}");
     faults.into_iter().map(|fault| fault.op).collect()
 }
@@ -244,14 +247,14 @@ fn unnamed_query_is_readable_by_id() {
     };
     assert_eq!(shown(query("prod-a", "secret")), Ok(Response::Queries(Read::new(vec![query("prod-a", "<hidden>")]))));
     assert_eq!(shown(query("", "secret")), Ok(Response::Queries(Read::new(vec![query("", "<hidden>")]))));
-    assert_eq!(shown(query("test", "")), Err(lacks_query(&somebody())));
+    assert_eq!(shown(query("test", "")), Err(lacks_query(&limited_caller())));
 }
 
 #[test]
 fn explained_query_is_filtered_and_redacted() {
     let explained = |authority: &Authority, query| show_query(authority, query);
-    assert_eq!(explained(&somebody(), query("prod-a", "secret")), Ok(query("prod-a", "<hidden>")));
-    assert_eq!(explained(&somebody(), query("test", "")), Err(lacks_query(&somebody())));
-    assert_eq!(explained(&somebody(), query("", "")), Err(lacks_query(&somebody())));
+    assert_eq!(explained(&limited_caller(), query("prod-a", "secret")), Ok(query("prod-a", "<hidden>")));
+    assert_eq!(explained(&limited_caller(), query("test", "")), Err(lacks_query(&limited_caller())));
+    assert_eq!(explained(&limited_caller(), query("", "")), Err(lacks_query(&limited_caller())));
     assert_eq!(explained(&Authority::everything(), query("", "secret")), Ok(query("", "secret")));
 }

@@ -1,4 +1,5 @@
-//! Authorization of key history. A version is as readable as its key, and a rollback needs write access to each key that it changes.
+//! Authorization of key history. Reading a version requires read access to its key. A rollback requires write access to
+//! every key that it changes.
 
 use super::lacks;
 use super::need::{Need, rule};
@@ -8,7 +9,8 @@ use crate::id::Index;
 use crate::rules::acl::{Access, Authority};
 use crate::state::store::Store;
 
-/// Returns the permission that a request needs before its result or effect is known.
+/// Returns the permission to check before a request is evaluated. At that point, the request's result or effect is not
+/// known yet.
 pub(super) fn need_of(request: &Request) -> Need<'_> {
     match request {
         Request::Prefixes { .. } => Need::Token,
@@ -20,7 +22,7 @@ pub(super) fn need_of(request: &Request) -> Need<'_> {
         Request::Rollback { scope: Scope::Key(key), .. } | Request::Purge { scope: Scope::Key(key), .. } => {
             Need::WriteKey(key)
         }
-        // `check_rollback` checks the effect.
+        // `check_rollback` checks each key that the rollback changes.
         Request::Rollback { scope: Scope::Prefix(prefix), .. } => Need::ListKeys(prefix),
         Request::Purge { scope: Scope::Prefix(prefix), .. } => Need::WriteKeysBelow(prefix),
     }
@@ -29,26 +31,27 @@ pub(super) fn need_of(request: &Request) -> Need<'_> {
 /// Checks that the caller may write each key that a rollback changes.
 ///
 /// # Errors
-/// Fails with the missing rule, which names a key only if the caller may read that key.
+/// Fails with the missing rule. The error names a key only if the caller may read that key.
 pub(crate) fn check_rollback(authority: &Authority, scope: &Scope, steps: &[Difference]) -> Result<(), Error> {
     let missing = match steps.iter().find(|step| !authority.may_write_key(&step.key)) {
         None => return Ok(()),
         Some(step) if authority.may_read_key(&step.key) => rule("key", &step.key, "write"),
         Some(_) => format!(
-            "write access to some keys under the {scope} that the rollback would change and that the token may not read"
+            "write access to some keys that the rollback of the {scope} would change (they are not listed, because \
+             the token cannot read them)"
         ),
     };
     Err(lacks(authority, missing))
 }
 
-/// Answers a read of history with the part that the caller may see. Unreadable keys are skipped before a page is cut, so that no
-/// cursor names one.
+/// Answers a history read with the results that the caller may see. Unreadable keys are skipped before pagination, so
+/// that a cursor cannot reveal them.
 pub(crate) fn read_history(authority: &Authority, store: &Store, request: &Request, meta: ReadMeta) -> Reply {
     let is_visible = |key: &[u8]| authority.may_read_key(key);
     if let Need::ReadKey(key) = need_of(request)
         && !is_visible(key)
     {
-        // Without the `acl` object in the configuration, this permission has not been checked yet.
+        // Read access has not been checked yet if the configuration has no `acl` object.
         return Err(Error::PermissionDenied);
     }
     let select = |scope| store.history_of(scope, &is_visible);

@@ -1,12 +1,12 @@
-//! Authorization: the one place where requests are checked against their tokens.
+//! Authorization: the only place where requests are checked against their tokens.
 //!
-//! [`Need::of`] returns the permission that a request needs; [`authorize`] resolves the token and checks it, with the
-//! store of the server that evaluates the request, at that moment. Leaders call it for writes and for all reads except
-//! stale ones, any server for those, and so does whoever answers from a [`View`](crate::view::View). It is called again
-//! whenever a blocked query is answered, or a write is proposed again. A caller who may ask but not see everything gets
-//! a filtered answer: see `filter.rs`.
+//! [`Need::of`] returns the permission that a request needs. [`authorize`] resolves the token and checks that
+//! permission. The check uses the current store of the server that evaluates the request. The leader authorizes writes
+//! and non-stale reads, and any server authorizes stale reads. Reads from a [`View`](crate::view::View) are authorized
+//! in the same way. A request is authorized again when a blocked query is answered or a write is proposed again.
+//! `filter.rs` removes the results that an authorized caller may not read.
 //!
-//! Without access control all of this is one comparison, and management tokens skip the filters.
+//! If access control is disabled, authorization costs a single comparison. Management tokens skip the filters.
 
 mod catalog;
 mod exec;
@@ -39,7 +39,7 @@ use crate::time::{Duration, Instant};
 /// Authorizes a request, and returns the caller's permissions.
 ///
 /// # Errors
-/// Fails if the token does not exist, or does not allow the request.
+/// Fails if the token does not exist or does not allow the request.
 pub(crate) fn authorize(
     config: &Config,
     store: &Store,
@@ -72,7 +72,7 @@ pub(crate) fn authorize(
 /// Returns whether a request deletes the token with this secret.
 fn deletes_token(store: &Store, request: &Request, secret: &str) -> bool {
     match request {
-        // The store refuses that with a text of its own.
+        // The store rejects the deletion of the anonymous token with a different error.
         _ if secret == acl::ANONYMOUS => false,
         Request::Acl(acl::Request::Destroy { id }) => id == secret,
         Request::Acl(acl::Request::Change(change)) => {
@@ -82,7 +82,7 @@ fn deletes_token(store: &Store, request: &Request, secret: &str) -> bool {
     }
 }
 
-/// Returns whether the permission that a write needs depends on stored rows that other writes can change.
+/// Returns whether the permission that a write needs depends on stored rows. Other writes can change those rows.
 pub(crate) fn depends_on_rows(request: &Request) -> bool {
     match request {
         Request::Catalog(_) | Request::Prepared(_) => true,
@@ -91,7 +91,7 @@ pub(crate) fn depends_on_rows(request: &Request) -> bool {
     }
 }
 
-/// Returns whether permissions suffice for a write to this store, including all operations of a transaction.
+/// Returns whether the caller may perform a write on this store. For a transaction, every operation must be allowed.
 pub(crate) fn allows(config: &Config, store: &Store, request: &Request, caller: &Authority) -> bool {
     match request {
         Request::Txn(txn) => denied_ops(caller, store, txn).is_empty(),
@@ -99,10 +99,10 @@ pub(crate) fn allows(config: &Config, store: &Store, request: &Request, caller: 
     }
 }
 
-/// Checks that permissions suffice for a request, and returns them.
+/// Checks that the caller's permissions allow a request, and returns the permissions.
 ///
 /// # Errors
-/// Fails if they do not.
+/// Fails if the permissions do not allow the request.
 pub(crate) fn check(config: &Config, store: &Store, request: &Request, caller: Authority) -> Result<Authority, Error> {
     grant(Need::of(request).under(&config.acl), config, store, caller)
 }
@@ -114,7 +114,7 @@ fn grant(need: Need<'_>, config: &Config, store: &Store, caller: Authority) -> R
     }
 }
 
-/// Returns the error for a caller without a rule.
+/// Returns the error for a caller whose token lacks `rule`.
 pub(crate) fn lacks(caller: &Authority, rule: String) -> Error {
     let token = caller.holder().map_or_else(
         || "the token, which no server could resolve,".to_owned(),
@@ -123,7 +123,8 @@ pub(crate) fn lacks(caller: &Authority, rule: String) -> Error {
     Error::Lacks { token, rule }
 }
 
-/// Returns permissions, unless their token has expired. Its removal from the store may come later, and from caches later still.
+/// Returns the caller's permissions, or an error if the token has expired. An expired token can remain in the store for
+/// a while, and in caches for even longer.
 pub(crate) fn unless_expired(config: &Config, now: Instant, caller: Authority) -> Result<Authority, Error> {
     if has_expired(config, now, caller.holder().and_then(|holder| holder.expires)) {
         Err(Error::UnknownToken)
@@ -132,12 +133,13 @@ pub(crate) fn unless_expired(config: &Config, now: Instant, caller: Authority) -
     }
 }
 
-/// Returns whether a time of day has come. An agent that does not know the time assumes so.
+/// Returns whether the wall-clock time `expires` has passed. If the agent does not know the current time, `expires`
+/// counts as passed.
 fn has_expired(config: &Config, now: Instant, expires: Option<Duration>) -> bool {
     expires.is_some_and(|expires| config.time_of_day(now).is_none_or(|time| time >= expires))
 }
 
-/// Returns the agent's datacenter as a place in which tokens are used.
+/// Returns the scope in which this agent resolves tokens: its datacenter and its default policy.
 pub(crate) fn scope(config: &Config) -> Scope<'_> {
     Scope {
         datacenter: &config.datacenter,
@@ -146,7 +148,7 @@ pub(crate) fn scope(config: &Config) -> Scope<'_> {
     }
 }
 
-/// Resolves a token into permissions, as far as a server with this store can.
+/// Resolves a token to its permissions. If this server does not store the token, the down policy applies.
 ///
 /// # Errors
 /// Fails if the token does not exist.
@@ -161,25 +163,26 @@ pub(crate) fn authority(config: &Config, store: &Store, now: Instant, token: Opt
     Ok(while_down(&config.acl))
 }
 
-/// Returns the permissions of a token that was never resolved, while nobody can be asked about it.
+/// Returns the permissions that the ACL down policy grants. This policy applies when a token is not cached and no
+/// server can resolve it.
 pub(crate) fn while_down(config: &Acl) -> Authority {
     let allows = match config.when_down {
         DownPolicy::Allow => true,
-        // There is nothing to extend.
+        // The token has no cache entry to extend.
         DownPolicy::Deny | DownPolicy::ExtendCache => false,
     };
     Authority::limited(Arc::default(), allows).enforcing(config.enforced)
 }
 
-/// Returns whether a request to an agent itself depends on the caller's token.
+/// Returns whether a request needs a permission, and therefore depends on the caller's token.
 pub(crate) fn needs_token(config: &Config, request: &Request) -> bool {
     config.acl.is_on() && Need::of(request).under(&config.acl) != Need::Nothing
 }
 
-/// Returns the permissions of the token that an agent knows without any server: for the agent itself, and for seeing all
-/// nodes. `None` if this is another token.
+/// Returns the permissions of the agent master token, or `None` if `token` is a different token. The agent resolves the
+/// master token without a server. The token grants write access to the agent and read access to all nodes.
 pub(crate) fn agent_master(config: &Config, token: &str) -> Option<Authority> {
-    config.acl.agent_master_token.as_deref().filter(|master| is_equal(master, token))?;
+    config.acl.agent_master_token.as_deref().filter(|master| constant_time_eq(master, token))?;
     let mut policy = Policy::default();
     policy.agents.insert_name(config.name.as_str(), Access::Write);
     policy.nodes.insert("", Access::Read);
@@ -187,8 +190,8 @@ pub(crate) fn agent_master(config: &Config, token: &str) -> Option<Authority> {
     Some(Authority::limited(Arc::new(policy), false).enforcing(config.acl.enforced))
 }
 
-/// Compares secrets in a time that depends on their lengths alone.
-fn is_equal(secret: &str, guess: &str) -> bool {
+/// Compares two secrets in constant time. The duration depends only on their lengths.
+fn constant_time_eq(secret: &str, guess: &str) -> bool {
     let differing = secret.bytes().zip(guess.bytes()).fold(0, |bits, (a, b)| bits | (a ^ b));
     secret.len() == guess.len() && std::hint::black_box(differing) == 0
 }
@@ -198,19 +201,20 @@ pub(crate) fn keeps_tokens(config: &Config) -> bool {
     config.acl.datacenter.as_ref() == Some(&config.datacenter)
 }
 
-/// Returns the part of a store that a client's snapshot contains. A secondary datacenter leaves out its replica: a token that is
-/// local to it may save snapshots, but must not learn the secrets of global tokens.
+/// Returns the part of the store that a client may export as a snapshot. A secondary datacenter omits the replicated
+/// ACL records. A local token may be allowed to save snapshots, but its holder must not learn the secrets of global
+/// tokens.
 pub(crate) fn exportable(config: &Config, store: &Store) -> Store {
     if config.acl.is_on() && !keeps_tokens(config) { store.clone().without_replica() } else { store.clone() }
 }
 
-/// Returns whether a request is for the datacenter that stores the tokens.
+/// Returns whether a request must be served by the datacenter that stores the tokens.
 const fn is_about_tokens(request: &acl::Request) -> bool {
     !matches!(request, acl::Request::Permit(_) | acl::Request::Hold(_) | acl::Request::Replication)
 }
 
-/// Fills in what a request about tokens leaves to the agent that was asked, and directs the request to the primary datacenter unless
-/// another one may serve it.
+/// Fills in the default values of an ACL request, such as the caller's own token. Routes the request to the primary
+/// datacenter unless another datacenter can serve it.
 pub(crate) fn name_authority(config: &Config, call: &mut Call) {
     let Request::Acl(request) = &mut call.request else { return };
     match request {
@@ -244,8 +248,8 @@ pub(crate) fn name_authority(config: &Config, call: &mut Call) {
     }
 }
 
-/// Returns the reply to a request about tokens that this datacenter cannot answer, as access control is disabled or
-/// another datacenter stores the tokens; `None` if it can.
+/// Returns an immediate reply if this datacenter cannot process an ACL request, and `None` otherwise. The datacenter
+/// cannot process the request if access control is disabled or another datacenter stores the tokens.
 pub(crate) fn without_tokens(config: &Config, request: &acl::Request) -> Option<Reply> {
     if !config.acl.is_on() {
         return match request {
@@ -257,16 +261,16 @@ pub(crate) fn without_tokens(config: &Config, request: &acl::Request) -> Option<
     (is_about_tokens(request) && !keeps_tokens(config)).then_some(Err(Error::NoPathToDatacenter))
 }
 
-/// Checks a permission that no other request stands for.
+/// Checks an additional permission, which is not part of the request's `Need`.
 ///
 /// # Errors
-/// Fails if the caller lacks it.
+/// Fails if the caller lacks the permission.
 pub(crate) fn permit(authority: &Authority, permission: Permission) -> Result<(), Error> {
     let (is_allowed, rule) = match permission {
         Permission::ReadExec => (authority.exec_access() >= Access::Read, r#"exec = "read""#),
         Permission::WriteExec => (authority.exec_access() >= Access::Write, r#"exec = "write""#),
         Permission::Snapshot => (authority.acl_access() >= Access::Write, r#"acl = "write""#),
-        // The `Need` of the request covers these.
+        // The request's `Need` covers these permissions.
         Permission::ReadAgent
         | Permission::WriteAgent
         | Permission::ReadAcl

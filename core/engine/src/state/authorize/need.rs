@@ -1,4 +1,4 @@
-//! The permission that each request needs.
+//! Maps each request to the permission that it needs, and checks that permission for `authorize`.
 
 use super::catalog::{Judge, Verdict, require};
 use super::exec::{command_of_new_session, rule_for_event, rule_for_key, runs_command_of};
@@ -18,23 +18,23 @@ use crate::state::store::prepared::parse;
 /// The permission that a request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Need<'a> {
-    /// None: the token is not even resolved.
+    /// No permission. The token is not resolved.
     Nothing,
-    /// To be the owner of this very agent, who gives no token.
+    /// The request must come from the agent's driver. The driver passes no token.
     Ownership,
-    /// An existing token, where rules for agents are enforced. The answer of this very agent leaves out what it may not
-    /// read, and a change of its services and checks is looked at where they are known.
+    /// A valid token, if agent rules are enforced. The local agent does the remaining checks: it filters the response,
+    /// and authorizes each change to a service or check when it applies the change.
     AgentToken,
-    /// Permission to read what this very agent says of itself.
+    /// Permission to read the local agent's information.
     ReadAgent,
-    /// Permission to have this very agent join and leave.
+    /// Permission to make the local agent join or leave a cluster.
     WriteAgent,
-    /// Permission to remove a failed member: [`under`](Self::under) chooses the rule.
+    /// Permission to remove a failed member. [`under`](Self::under) selects the rule that applies.
     ForceLeave,
-    /// An existing token. The answer leaves out what it may not read; a transaction reports each operation that it does
-    /// not allow.
+    /// A valid token. The response omits results that the token may not read, and a transaction reports each denied
+    /// operation.
     Token,
-    /// Permission to give this very agent other tokens.
+    /// Permission to replace the local agent's tokens.
     SetAgentToken,
     /// Permission to read this key.
     ReadKey(&'a [u8]),
@@ -46,35 +46,34 @@ pub(crate) enum Need<'a> {
     ListKeys(&'a [u8]),
     /// Permission to change the cluster's configuration, and to write every key with this prefix.
     ConfigureHistory(&'a [u8]),
-    /// Permission to write all keys of this job of remote execution.
+    /// Permission to write all keys of this remote execution job.
     WriteJob(&'a exec::Request),
-    /// Permission to change the catalog in this way.
+    /// Permission to apply this registration to the catalog.
     Register(&'a Registration),
-    /// The same, but for its node if that exists.
+    /// Permission to apply this registration while leaving an existing node unchanged.
     RegisterKeepingNode(&'a Registration),
-    /// Permission to remove this from the catalog.
+    /// Permission to apply this deregistration to the catalog.
     Deregister(&'a Deregistration),
     /// Permission to write this node.
     WriteNode(&'a str),
-    /// Permission to write this node, even where rules for nodes are otherwise not enforced.
+    /// Permission to write this node, even if node rules are otherwise not enforced.
     Certify(&'a str),
-    /// Permission to create sessions of this node.
+    /// Permission to create sessions on this node.
     WriteSessions(&'a str),
     /// Permission to run this named command.
     RunCommand(&'a str),
-    /// Permission to write the session with this ID, if it exists.
+    /// Permission to write the session with this ID. It is required only if the session exists.
     WriteSession(&'a str),
-    /// Permission to fire events of this name.
+    /// Permission to fire events with this name.
     FireEvent(&'a str),
-    /// Permission to write a prepared query: under its new name, if rules apply to that, and the current one with this
-    /// ID.
+    /// Permission to write a prepared query under its new name. An update also needs permission for the stored name.
     WriteQuery {
-        /// The new name.
+        /// The new name, or `None` if the query has no name that rules can match.
         name: Option<&'a str>,
-        /// The ID of an existing query.
+        /// The ID of the query to update.
         id: Option<&'a str>,
     },
-    /// Permission to write the prepared query with this ID, if it exists.
+    /// Permission to write the prepared query with this ID. It is required only if the query exists.
     DeleteQuery(&'a str),
     /// Permission to read the cluster's configuration.
     ReadOperator,
@@ -84,19 +83,20 @@ pub(crate) enum Need<'a> {
     ReadKeyring,
     /// Permission to change the gossip encryption keys.
     WriteKeyring,
-    /// None but that the token with this ID is valid, in whichever datacenter.
+    /// No permission, but the token with this ID must be valid. The token may belong to any datacenter.
     OwnToken(&'a str),
-    /// Permission to read tokens without their secrets, policies and roles.
+    /// Permission to read policies, roles and tokens, except for the tokens' secrets.
     ReadAcl,
-    /// Permission to manage tokens, if the token with this ID exists: everybody may learn that it does not.
+    /// Permission to manage tokens. It is required only if the token with this ID exists, so any caller may learn that
+    /// the token does not exist.
     CopyToken(&'a str),
-    /// Permission to manage tokens, which amounts to permission for everything.
+    /// Permission to manage tokens, which is equivalent to full access.
     Manage,
 }
 
 impl<'a> Need<'a> {
-    /// Returns what a request needs. This is the only place that decides it: a new request does not compile without an
-    /// answer.
+    /// Returns the permission that a request needs. The match is exhaustive, so a new request type does not compile
+    /// until its permission is defined here.
     pub(crate) fn of(request: &'a Request) -> Self {
         match request {
             Request::Kv(request) => of_kv(request),
@@ -105,13 +105,14 @@ impl<'a> Need<'a> {
             Request::Catalog(request) => of_catalog(request),
             Request::Prepared(request) => of_prepared(request),
             Request::Acl(request) => of_acl(request),
-            // The result names the operations that are not allowed.
+            // The outcome lists the denied operations.
             Request::Txn(txn::Request { .. }) => Self::Token,
-            // The servers authorize and filter the inner request when they supply the copy.
+            // The servers authorize and filter the inner request when they fill the cache.
             Request::Cached(_) => Self::Token,
             // The agent unwraps the inner request before it authorizes the call.
             Request::Refined(_) => Self::Token,
-            // The events leave out what the token may not read. `serving/changes.rs` checks the permission to list prefixes.
+            // The events omit data that the token may not read. `serving/changes.rs` checks the permission to list
+            // prefixes.
             Request::Changes(_) => Self::Token,
             Request::Status(status::Request::Leader | status::Request::Peers) => Self::Nothing,
             Request::Agent(request) => of_agent(request),
@@ -130,8 +131,8 @@ impl<'a> Need<'a> {
             ) => Self::Token,
             Request::Event(event::Request::Fire(event)) => Self::FireEvent(&event.name),
             Request::Event(event::Request::List { .. }) => Self::AgentToken,
-            // Whoever directs output here writes the job. Besides, only the token that opened an inbox can read it: see
-            // `exec/collector.rs`.
+            // Collecting a job's output requires write access to the job. In addition, only the token that opened an
+            // inbox can read it. See `exec/collector.rs`.
             Request::Exec(request) => Self::WriteJob(request),
             Request::Coordinate(coordinate::Request::Datacenters) => Self::Nothing,
             Request::Coordinate(coordinate::Request::Nodes { .. }) => Self::Token,
@@ -147,7 +148,8 @@ impl<'a> Need<'a> {
         }
     }
 
-    /// Returns what is left of the need by these settings: by those of Consul 0.7, agents answer everybody.
+    /// Adjusts the required permission to the ACL settings. For example, with Consul 0.7 semantics, agent endpoints
+    /// need no token.
     pub(crate) const fn under(self, acl: &Acl) -> Self {
         match self {
             Self::ForceLeave if acl.refuses_openly => Self::WriteOperator,
@@ -160,8 +162,8 @@ impl<'a> Need<'a> {
         }
     }
 
-    /// Checks the caller's permissions, on the agent of the node `here`. The error is the missing rule. It names only objects that the
-    /// request names or that the caller may read.
+    /// Checks the caller's permissions. `here` is the local agent's node name. The error describes the missing rule. It
+    /// names an object only if the object appears in the request or the caller may read it.
     pub(super) fn check(&self, authority: &Authority, store: &Store, here: &str) -> Verdict {
         let general = |has: Access, kind: &str, wanted: Access| {
             require(has >= wanted, || format!("{kind} = {:?}", if wanted == Access::Write { "write" } else { "read" }))
@@ -225,7 +227,8 @@ impl<'a> Need<'a> {
     }
 }
 
-/// Checks write access to a prepared query with this name, or without one. Consul 0.7 lets everybody write a query without a name.
+/// Checks write access to a named or unnamed prepared query. With Consul 0.7 semantics, any caller may write an unnamed
+/// query.
 fn write_query(authority: &Authority, name: Option<&str>) -> Verdict {
     let name = name.or(authority.has_version_8().then_some(""));
     name.map_or(Ok(()), |name| require(authority.may_write_query(name), || rule("query", name, "write")))
@@ -242,13 +245,14 @@ fn write_stored_query(authority: &Authority, store: &Store, id: &str) -> Verdict
     }
 }
 
-/// Returns a rule for one name as a policy has it. A long name is cut.
+/// Formats a rule for `name` in policy syntax. A long name is truncated.
 pub(crate) fn rule(kind: &str, name: impl AsRef<[u8]>, access: &str) -> String {
     let name: String = String::from_utf8_lossy(name.as_ref()).chars().take(256).collect();
     format!("{kind} {name:?} {{ policy = {access:?} }}")
 }
 
-/// Returns the name by which rules apply to a query; `None` if none does, as it can only be named by its ID.
+/// Returns the name that ACL rules are matched against for this query. Returns `None` if the query is addressed only by
+/// its ID.
 pub(super) fn governed_by(query: &prepared::Query) -> Option<&str> {
     (!query.name.is_empty() || query.is_template()).then_some(&*query.name)
 }
@@ -326,7 +330,7 @@ fn of_prepared(request: &prepared::Request) -> Need<'_> {
         prepared::Request::Update { id, query } => Need::WriteQuery { name: governed_by(query), id: Some(id) },
         prepared::Request::Delete { id } => Need::DeleteQuery(id),
         prepared::Request::Get { .. } | prepared::Request::List { .. } => Need::Token,
-        // The query itself may name the token to use: see `view/queries.rs`.
+        // The query may specify its own token, so `view/queries.rs` authorizes these requests.
         prepared::Request::Execute { .. } | prepared::Request::Remote { .. } | prepared::Request::Explain { .. } => {
             Need::Nothing
         }
@@ -335,16 +339,16 @@ fn of_prepared(request: &prepared::Request) -> Need<'_> {
 
 fn of_acl(request: &acl::Request) -> Need<'_> {
     match request {
-        // Whoever knows a token's secret may read its rules.
+        // A caller that knows a token's secret may read the token's rules.
         acl::Request::Info { .. } | acl::Request::Resolve { .. } => Need::Nothing,
-        // It tells of no token.
+        // The replication status reveals nothing about tokens.
         acl::Request::Replication => Need::Nothing,
         acl::Request::Clone { id } => Need::CopyToken(id),
         acl::Request::Set(_)
         | acl::Request::Destroy { .. }
         | acl::Request::List { .. }
         | acl::Request::Changes { .. } => Need::Manage,
-        // The store allows it once.
+        // The store allows only one bootstrap.
         acl::Request::Change(change) if matches!(**change, acl::Change::Bootstrap { .. }) => Need::Nothing,
         acl::Request::Auth(change) => match &**change {
             acl::AuthChange::Login(_) => Need::Nothing,
@@ -360,7 +364,7 @@ fn of_acl(request: &acl::Request) -> Need<'_> {
             Permission::ReadOperator => Need::ReadOperator,
             Permission::ReadAgent => Need::ReadAgent,
             Permission::WriteAgent => Need::WriteAgent,
-            // [`permit`](super::permit) checks these.
+            // [`permit`](super::permit) checks these permissions.
             Permission::ReadExec | Permission::WriteExec | Permission::Snapshot => Need::Token,
         },
     }

@@ -1,3 +1,5 @@
+//! Tests of the permission that each request needs, and of the rules that grant each permission.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -213,7 +215,7 @@ fn tokens() -> Vec<(Request, Need<'static>)> {
     ]
 }
 
-/// Subject and variant: the first two words of what a request says of itself.
+/// Returns a request's category and variant, which are the first two words of its `Debug` output.
 fn variant(request: &Request) -> String {
     let shown = format!("{request:?}");
     let words = shown.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty());
@@ -221,13 +223,13 @@ fn variant(request: &Request) -> String {
 }
 
 #[test]
-fn requests_need_what_the_table_lists() {
+fn each_request_needs_the_listed_permission() {
     let table = [keys(), the_agent(), the_cluster(), the_catalog(), queries(), tokens(), jobs()].concat();
     for (request, need) in &table {
         assert_eq!(Need::of(request), *need, "{request:?}");
     }
     let variants: BTreeSet<String> = table.iter().map(|(request, _)| variant(request)).collect();
-    // As many as there are: whoever adds one finds that its line is missing here.
+    // The table must cover every request variant. Add a row and update this count when you add a variant.
     assert_eq!(variants.len(), 86, "{variants:#?}");
 }
 
@@ -337,7 +339,7 @@ fn remote_tokens_follow_down_policy() {
 }
 
 #[test]
-fn permissions_follow_their_own_rules() {
+fn exec_permissions_need_exec_rules() {
     let policy = Policy { exec: Some(Access::Read), ..Policy::default() };
     let authority = limited(policy);
     let permits = |authority: &Authority, permission| permit(authority, permission).is_ok();
@@ -349,7 +351,7 @@ fn permissions_follow_their_own_rules() {
 }
 
 #[test]
-fn registrations_need_rules_for_nodes_where_those_are_enforced() {
+fn registrations_need_node_rules_when_enforced() {
     let enforced = Enforced { version_8: true, key_list: false };
     let mut policy = Policy::default();
     policy.services.insert("web", Access::Write);
@@ -381,7 +383,7 @@ fn registrations_need_rules_for_nodes_where_those_are_enforced() {
 }
 
 #[test]
-fn the_master_token_is_for_its_agent_however_that_is_written() {
+fn agent_master_token_applies_to_agent_with_uppercase_name() {
     let mut config =
         crate::config::Config::new(crate::id::PeerId::numbered(1), "Web1", "127.0.0.1:8300".parse().unwrap());
     config.acl.agent_master_token = Some("master".to_owned());

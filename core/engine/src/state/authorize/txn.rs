@@ -1,4 +1,5 @@
-//! Authorization of transactions. A transaction with a refused operation fails as a whole, before it reaches the store or the log.
+//! Authorization of transactions. If any operation is denied, the whole transaction fails before it reaches the log or
+//! the store.
 
 use super::catalog::{Judge, nodes_named_by, or_else, sees_whole_node};
 use super::filter::may_read_record;
@@ -8,8 +9,8 @@ use crate::rules::acl::Authority;
 use crate::state::store::Store;
 use crate::state::store::catalog::{Name, complete_record};
 
-/// Returns the errors of the operations that the caller may not carry out. The errors do not depend on whether an unreadable key or row
-/// exists.
+/// Returns an error for each operation that the caller may not perform. If the caller may not read a key or row, the
+/// errors do not reveal whether it exists.
 pub(crate) fn denied_ops(authority: &Authority, store: &Store, txn: &txn::Request) -> Vec<OpError> {
     if authority.may_manage() {
         return Vec::new();
@@ -33,11 +34,11 @@ pub(crate) fn denied_ops(authority: &Authority, store: &Store, txn: &txn::Reques
 fn may_operate(authority: &Authority, op: &KvOp) -> bool {
     match op.verb {
         Verb::DeleteTree => authority.may_write_keys_below(&op.key),
-        // The missing key is reported first.
+        // Validation reports the missing key instead.
         _ if op.key.is_empty() => true,
         // Unreadable keys are left out of the result.
         Verb::GetTree => authority.may_list_keys(&op.key),
-        // Whether they fail would reveal something about the key.
+        // Even the success or failure of a check reveals information about the key.
         Verb::Get | Verb::CheckIndex | Verb::CheckSession | Verb::CheckNotExists => authority.may_read_key(&op.key),
         Verb::Set | Verb::Cas | Verb::Lock | Verb::Unlock | Verb::Delete | Verb::DeleteCas | Verb::Unknown(_) => {
             authority.may_write_key(&op.key)
@@ -46,7 +47,8 @@ fn may_operate(authority: &Authority, op: &KvOp) -> bool {
     }
 }
 
-/// Returns the error of a read from the catalog, unless the caller may learn its result. An unreadable row counts as missing.
+/// Returns the error for a catalog read, or `None` if the caller may see the result. An unreadable row is reported as
+/// missing.
 fn refuse_get(authority: &Authority, store: &Store, record: &Record, earlier: &[Op]) -> Option<String> {
     // Validation reports a record without a node.
     let record = complete_record(&CatalogVerb::Get, record).ok()?;
@@ -71,7 +73,7 @@ fn refuse_get(authority: &Authority, store: &Store, record: &Record, earlier: &[
     (!is_visible).then(|| format!("{record} doesn't exist"))
 }
 
-/// Returns whether an operation writes the row that `wanted` names.
+/// Returns whether an operation writes the row that `wanted` identifies.
 fn writes(op: &Op, wanted: &Record) -> bool {
     let Op::Catalog(CatalogOp { verb: CatalogVerb::Set | CatalogVerb::Cas, record }) = op else { return false };
     let (id, wanted_id) = match (record, wanted) {
@@ -83,7 +85,8 @@ fn writes(op: &Op, wanted: &Record) -> bool {
     (Name::of(record.node()), Name::of(id)) == (Name::of(wanted.node()), Name::of(wanted_id))
 }
 
-/// Merges the errors of a transaction in the order of its operations. A denial takes precedence over other errors.
+/// Merges a transaction's errors and denials in operation order. A denial replaces any other error of the same
+/// operation.
 pub(crate) fn merge(mut faults: Vec<OpError>, denied: Vec<OpError>) -> Vec<OpError> {
     faults.retain(|fault| denied.iter().all(|denied| denied.op != fault.op));
     faults.extend(denied);

@@ -1,7 +1,8 @@
-//! A server's record of recent changes, which lets a stream send each log entry separately without searching the store.
+//! A server's buffer of recent changes. The journal lets a stream send the changes of each log entry separately,
+//! without scanning the store.
 //!
-//! The journal is neither replicated nor stored. It exists only while streams use the server, and no guarantee except the
-//! granularity of changes depends on it.
+//! The journal is neither replicated nor persisted. It exists only while the server is serving streams. If the journal
+//! is lost, streams still work, but they receive merged changes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,9 +19,11 @@ use crate::time::{Duration, Instant};
 const JOURNAL_BYTES: usize = 16 << 20;
 /// The estimated size of a record without its key and value.
 const RECORD_BYTES: usize = 256;
-/// The estimated size of the tree nodes that one version of the catalog does not share with the next.
+/// The estimated memory use of one catalog version. It counts only the tree nodes that are not shared with the next
+/// version.
 const CATALOG_BYTES: usize = 32 << 10;
-/// How long the journal outlasts the last read, so that a client which reconnects still gets separate changes.
+/// The idle timeout of the journal. The journal is kept for this long after the last read, so that a reconnecting
+/// client still receives each change separately.
 const LINGER: Duration = Duration::from_secs(60);
 
 /// The catalog before and after one log entry.
@@ -31,47 +34,48 @@ pub(super) struct CatalogStep {
     pub(super) after: Arc<CatalogVersion>,
 }
 
-/// One change of a log entry.
-#[derive(Debug)]
+/// One change made by a log entry.
+#[derive(Clone, Debug)]
 pub(super) enum Change {
     Key(KeyChange),
-    /// Keys with this prefix changed, and only the store has the details: there were many keys, or the value was purged.
+    /// Keys with this prefix changed, but the details must be read from the store. Either many keys changed, or a value
+    /// was purged.
     Tree(Key),
-    /// A service changed. The versions are missing if no stream watched services at the time.
+    /// A service changed. The catalog versions are `None` if no stream was watching services at the time.
     Service(Name, Option<CatalogStep>),
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Record {
-    /// The visible index of the log entry.
+    /// The index of the log entry, as clients see it.
     pub(super) index: Index,
     pub(super) change: Change,
     size: usize,
 }
 
-/// The changes of keys and services after the index `floor`, oldest first.
-#[derive(Debug)]
+/// The changes to keys and services after the index `floor`, oldest first.
+#[derive(Clone, Debug)]
 pub(crate) struct Journal {
     records: VecDeque<Record>,
     floor: Index,
     /// The total size of `records`.
     size: usize,
-    /// The size of the records since [`record`](Self::record) last returned true.
+    /// The total size of the records added since [`record`](Self::record) last returned `true`.
     unannounced: usize,
-    /// The last change of any service; `None` until a stream watches a service.
+    /// The last change to any service, or `None` until a stream watches a service.
     catalog: Option<CatalogStep>,
-    /// The time after which no stream needs the journal.
+    /// The journal's expiry time. No stream needs the journal after this time.
     expires: Instant,
 }
 
 impl Journal {
-    /// Returns a journal that begins with the next change of the store.
+    /// Creates an empty journal that starts at the store's current index.
     pub(crate) fn new(store: &Store) -> Self {
         let floor = store.visible_index();
         Self { records: VecDeque::new(), floor, size: 0, unannounced: 0, catalog: None, expires: Instant::ZERO }
     }
 
-    /// Keeps the journal for a read that ends at `until` at the latest.
+    /// Extends the journal's lifetime to cover a read whose deadline is `until`.
     pub(crate) fn keep_for(&mut self, store: &Store, selection: &Selection, until: Instant) {
         self.expires = self.expires.max(until + LINGER);
         if !selection.services.is_empty() && self.catalog.is_none() {
@@ -84,13 +88,14 @@ impl Journal {
         self.catalog = Some(CatalogStep { index: store.visible_index(), before: Arc::clone(&after), after });
     }
 
-    /// Returns whether no stream has used the journal for a while.
+    /// Returns whether the last read ended more than `LINGER` ago.
     pub(crate) fn has_expired(&self, now: Instant) -> bool {
         self.expires < now
     }
 
-    /// Records a change of the log entry that `store` applied last. Returns true after each quarter of the capacity. The caller must
-    /// then advance the idle streams, so that their positions stay within the journal.
+    /// Records a change made by the log entry that `store` applied last. Returns `true` each time another quarter of
+    /// the journal's capacity has been written. The caller must then advance the idle streams, so that their positions
+    /// stay within the journal.
     pub(crate) fn record(&mut self, store: &Store, change: &StoreChange) -> bool {
         let index = store.visible_index();
         let (change, size) = match change {
@@ -135,7 +140,8 @@ impl Journal {
         is_due
     }
 
-    /// Forgets the values that a command purges from key history, so that an old cursor cannot read them again.
+    /// Removes values from the journal when a command purges them from key history. Otherwise a client with an old
+    /// cursor could still read those values.
     pub(crate) fn note_command(&mut self, command: &Command) {
         let Command::History(command) = command.as_unstamped() else { return };
         let history::Command::Purge { scope, .. } = &**command else { return };
@@ -148,7 +154,8 @@ impl Journal {
         }
     }
 
-    /// Returns a catalog whose services are as they were at an index; `None` if the journal has no such version.
+    /// Returns a catalog version that shows the services as they were at `index`. Returns `None` if the journal has no
+    /// such version.
     pub(super) fn catalog_at(&self, index: Index) -> Option<&CatalogVersion> {
         let next_step = self.after(index)?.find_map(|record| match &record.change {
             Change::Service(_, step) => Some(step),
@@ -157,7 +164,7 @@ impl Journal {
         next_step?.as_ref().map(|step| &*step.before)
     }
 
-    /// Returns all records after an index; `None` if the journal does not reach back that far.
+    /// Returns all records after `index`, or `None` if the journal does not reach back that far.
     pub(super) fn after(&self, index: Index) -> Option<impl Iterator<Item = &Record>> {
         let first = self.records.partition_point(|record| record.index <= index);
         (index >= self.floor).then(|| self.records.range(first..))

@@ -1,4 +1,4 @@
-//! The evaluation of a change stream's read. `docs/internals/changes.md` explains the design.
+//! Evaluates reads of change streams. `docs/internals/changes.md` explains the design.
 //!
 //! | file | subject |
 //! |---|---|
@@ -27,8 +27,8 @@ use crate::api::changes::{Batch, EventKind, Position, Request, ResetReason, Scop
 use crate::id::Index;
 use crate::rules::acl::Authority;
 
-/// Returns the scope of a stream in a datacenter. A server that does not know the datacenter's ID yet keeps the one in the position,
-/// so that a later read still notices a rebuilt cluster.
+/// Returns the scope of a stream in a datacenter. If the server does not know the datacenter's ID yet, the ID is copied
+/// from the client's position. A later read can then still detect a rebuilt cluster.
 pub(crate) fn scope(datacenter: &str, id: Option<Uuid>, request: &Request, authority: &Authority) -> Scope {
     let former = request.position.as_ref().and_then(|position| position.scope).map_or(0, |scope| scope.cluster);
     let cluster = id.map(|id| id.as_u64_pair()).map_or(former, |(high, low)| (high ^ low).max(1));
@@ -39,8 +39,8 @@ pub(crate) fn scope(datacenter: &str, id: Option<Uuid>, request: &Request, autho
 
 /// Returns the events after a position, or the first part of the full state if there is no position.
 ///
-/// Returns `None` if `may_search` is false and the read must search the store or a large service. The caller must only pass a position
-/// that is ahead of the store if this server leads.
+/// Returns `None` if `may_search` is false and the read would have to scan the store or a large service. Only the
+/// leader may pass a position that is ahead of the store.
 pub(crate) fn read(source: &Source<'_>, position: Option<&Position>, may_search: bool) -> Option<Batch> {
     let full_state = |kind| may_search.then(|| page::first(source, kind, Index(0)));
     let reset = |reason| full_state(EventKind::Reset(reason));
@@ -65,7 +65,8 @@ pub(crate) fn read(source: &Source<'_>, position: Option<&Position>, may_search:
     }
 }
 
-/// Returns the reason why the client's state cannot be brought up to date by changes, apart from reaped tombstones.
+/// Returns the reason why the client needs a reset, or `None` if it can continue with incremental changes. Does not
+/// check for reaped tombstones.
 fn discontinuity(source: &Source<'_>, position: &Position) -> Option<ResetReason> {
     let is_foreign = position.scope.is_some_and(|scope| scope.cluster != 0 && scope.cluster != source.scope.cluster);
     let has_other_rules = match position.scope {

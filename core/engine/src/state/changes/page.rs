@@ -1,7 +1,8 @@
 //! Reads full states and merged changes from the store, one batch at a time.
 //!
-//! No server holds a snapshot between two parts of a unit. Instead, each part first updates what the earlier parts sent, and then
-//! continues. After the last part, the client therefore holds the state at that part's index.
+//! A large state or merged change is split into parts, and no server holds a snapshot between two parts. Instead, each
+//! part first updates the data that earlier parts sent, and then continues with new data. After the last part, the
+//! client therefore holds the state at that part's index.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +14,12 @@ use crate::api::kv::Key;
 use crate::id::Index;
 use crate::state::store::changes::KeyChange;
 
-/// The maximum size of the updates to earlier parts.
+/// The maximum size of the catch-up updates in one part. These updates refresh data that earlier parts have already
+/// sent.
 const CATCH_UP_BYTES: usize = 8 * BATCH_BYTES;
 
-/// Returns the first part of the changes after the index `base`, or of the full state if `base` is 0.
+/// Returns the first part of the data to send. The data is the changes after the index `base`, or the full state if
+/// `base` is 0.
 pub(super) fn first(source: &Source<'_>, kind: EventKind, base: Index) -> Batch {
     let index = source.store.visible_index();
     let mut event = Event::new(kind, index);
@@ -30,7 +33,8 @@ pub(super) fn first(source: &Source<'_>, kind: EventKind, base: Index) -> Batch 
     finish(source, event, base, last)
 }
 
-/// Returns the part that follows one at the index `sent`; `None` if the updates to the earlier parts are too large.
+/// Returns the next part. `sent` is the index at which the previous part was sent. Returns `None` if the updates to the
+/// earlier parts are too large.
 pub(super) fn next(source: &Source<'_>, sent: Index, Partial { base, last }: &Partial) -> Option<Batch> {
     let mut event = Event::new(EventKind::Part, source.store.visible_index());
     let was_sent = |key: &Key| if let Mark::Key(last) = last { key <= last } else { true };
@@ -56,7 +60,8 @@ pub(super) fn next(source: &Source<'_>, sent: Index, Partial { base, last }: &Pa
     })
 }
 
-/// Adds the changes after the index `base` that follow a mark. Returns the mark of the last one if the batch is full.
+/// Fills `event` with the changes that are newer than the index `base`. The scan resumes after the mark `after`. If the
+/// batch becomes full, returns the mark of the last added change.
 fn fill(source: &Source<'_>, event: &mut Event, base: Index, after: Option<&Mark>) -> Option<Mark> {
     let all = &source.selection.services[..];
     let (keys, services) = match after {
@@ -88,13 +93,14 @@ fn finish(source: &Source<'_>, mut event: Event, base: Index, last: Option<Mark>
     Batch { events: vec![event], position }
 }
 
-/// Returns the selected services up to and including `name`, and the others.
+/// Splits the selected services into those up to and including `name`, and those after it.
 fn split_services<'s>(source: &Source<'s>, name: &str) -> (&'s [String], &'s [String]) {
     let all = &source.selection.services;
     all.split_at(all.partition_point(|own| own.as_str() <= name))
 }
 
-/// Returns the shown keys that changed after the index `since` and follow the key `after`, in byte order.
+/// Returns the keys that changed after the index `since`. Includes only keys that are selected and readable. The keys
+/// are in byte order and start after the key `after`.
 fn changed_keys<'s>(source: &'s Source<'s>, since: Index, after: Option<&'s Key>) -> impl Iterator<Item = KeyChange> {
     let after = after.map(|key| &key[..]);
     let has_changes = source.store.kv_changed() > since;
@@ -103,7 +109,8 @@ fn changed_keys<'s>(source: &'s Source<'s>, since: Index, after: Option<&'s Key>
     changes.filter(|change| source.authority.may_read_key(change.key()))
 }
 
-/// Returns the shown keys that changed after an index, without searching the store; `None` if the journal does not have them all.
+/// Returns the keys that changed after `since`, using the journal instead of scanning the store. Includes only keys
+/// that are selected and readable. Returns `None` if the journal is incomplete.
 fn journaled_keys<'s>(source: &Source<'s>, since: Index) -> Option<BTreeSet<&'s Key>> {
     let mut keys = BTreeSet::new();
     for record in source.journal.after(since)? {
@@ -118,8 +125,8 @@ fn journaled_keys<'s>(source: &Source<'s>, since: Index) -> Option<BTreeSet<&'s 
     Some(keys)
 }
 
-/// Returns all instances of those readable services that changed after the index `since`. If `since` is 0, returns the services that
-/// have instances.
+/// Returns the readable services that changed after the index `since`, each with all of its instances. If `since` is 0,
+/// returns every readable service that has instances.
 fn changed_services<'s>(
     source: &'s Source<'s>,
     since: Index,
@@ -133,7 +140,7 @@ fn changed_services<'s>(
         }
         let instances = source.instances(&catalog, name);
         let is_shown = match former {
-            // The change may have concerned only instances that the caller cannot read.
+            // The change may have affected only instances that the caller cannot read.
             Some(former) => difference(name, &source.instances(former, name), &instances).is_some(),
             None => !is_full || !instances.is_empty(),
         };

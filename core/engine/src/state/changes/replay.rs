@@ -1,4 +1,4 @@
-//! Turns the journal into events, one for each log entry that changed something selected and readable.
+//! Converts the journal into events. A log entry produces one event if it changed data that is selected and readable.
 
 use std::collections::BTreeMap;
 
@@ -9,20 +9,21 @@ use crate::api::changes::{Batch, Event, EventKind, ServiceChange};
 use crate::api::health::Instance;
 use crate::id::Index;
 
-/// The number of changes of large services at which a batch is full. Each change compares all instances of its service.
+/// The maximum number of changes to large services in one batch. Each such change requires comparing all instances of
+/// the service.
 const LARGE_COMPARISONS: usize = 16;
 
 /// The outcome of [`replay`].
 pub(super) enum Replay {
     Batch(Batch),
-    /// Nothing changed up to this index, and the journal lacks the changes that follow.
+    /// Nothing changed up to this index, and the journal does not contain the later changes.
     UnchangedUntil(Index),
-    /// A large service changed, so the read must wait for its turn.
+    /// A large service changed, so the read must queue with the other expensive reads.
     Deferred,
 }
 
-/// Returns the events after the index `since`, as far as the journal has them and they fit into a batch.
-pub(super) fn replay(source: &Source<'_>, since: Index, has_turn: bool) -> Replay {
+/// Returns the events after the index `since`. Stops at the first gap in the journal, or when the batch is full.
+pub(super) fn replay(source: &Source<'_>, since: Index, may_search: bool) -> Replay {
     let Some(records) = source.journal.after(since) else { return Replay::UnchangedUntil(since) };
     let mut records = records.peekable();
     let (mut events, mut size, mut comparisons) = (Vec::new(), 0, 0);
@@ -31,7 +32,7 @@ pub(super) fn replay(source: &Source<'_>, since: Index, has_turn: bool) -> Repla
         let mut event = Event::new(EventKind::Change, index);
         while let Some(record) = records.next_if(|record| record.index == index) {
             comparisons += usize::from(is_of_large_service(source, &record.change));
-            if comparisons > 0 && !has_turn {
+            if comparisons > 0 && !may_search {
                 return Replay::Deferred;
             }
             let Some(added) = add(source, &mut event, &record.change) else {
@@ -55,7 +56,8 @@ fn is_of_large_service(source: &Source<'_>, change: &Change) -> bool {
     source.shows_service(name.as_str()) && (step.before.is_large(name) || step.after.is_large(name))
 }
 
-/// Adds a change to its event if the stream shows it, and returns the added size. Returns `None` if the journal lacks the details.
+/// Adds a change to `event` if the change is selected and readable, and returns the added size. Returns `None` if the
+/// journal lacks the details.
 fn add(source: &Source<'_>, event: &mut Event, change: &Change) -> Option<usize> {
     match change {
         Change::Key(change) if source.shows_key(change.key()) => Some(add_key(event, change.clone())),
@@ -69,7 +71,7 @@ fn add(source: &Source<'_>, event: &mut Event, change: &Change) -> Option<usize>
     }
 }
 
-/// Returns the change between two lists of a service's instances; `None` if there is none.
+/// Returns the difference between two lists of a service's instances, or `None` if they are equivalent.
 pub(super) fn difference(name: &str, before: &[Instance], after: &[Instance]) -> Option<ServiceChange> {
     let mut gone: BTreeMap<_, _> = before.iter().map(|instance| (identity(instance), instance)).collect();
     let mut instances = Vec::new();
@@ -87,7 +89,8 @@ fn identity(instance: &Instance) -> (&str, &str) {
     (&instance.node.name, &instance.service.id)
 }
 
-/// Compares two versions of an instance. The node's modify index does not count, because other services on the node raise it.
+/// Returns whether two versions of an instance are equal. Ignores the node's modify index, because changes to other
+/// services on the node also raise that index.
 fn is_unchanged(old: &Instance, new: &Instance) -> bool {
     old.service == new.service
         && old.checks == new.checks

@@ -1,4 +1,4 @@
-//! The data that one read of a change stream may return, and the size limit of its batch.
+//! Defines which data a read of a change stream may return, and how large its batch may be.
 
 use super::journal::Journal;
 use crate::api::changes::{Event, Position, Scope, Selection, ServiceChange};
@@ -10,9 +10,9 @@ use crate::state::authorize;
 use crate::state::store::Store;
 use crate::state::store::changes::{CatalogVersion, KeyChange};
 
-/// The size at which a batch is full.
+/// The size limit of a batch in bytes. A batch is full once it reaches this size.
 pub(crate) const BATCH_BYTES: usize = 1 << 20;
-/// The size that each key or service counts for besides its content. It limits a batch to 4,096 rows.
+/// The overhead that is added to the size of each key or service. This overhead limits a batch to 4,096 rows.
 const ROW_BYTES: usize = 256;
 
 /// The inputs of one read.
@@ -23,14 +23,15 @@ pub(crate) struct Source<'a> {
     pub(crate) selection: &'a Selection,
     pub(crate) authority: &'a Authority,
     pub(crate) scope: Scope,
-    /// The last index at which the caller's rules may have changed. Only a position without a scope needs it.
+    /// The last index at which the caller's ACL rules may have changed. It is used only if the client's position has no
+    /// scope.
     pub(crate) rules_changed: Index,
-    /// The size at which the batch is full: [`BATCH_BYTES`], or less in simulations.
+    /// The size limit of the batch. It is [`BATCH_BYTES`], or less in simulations.
     pub(crate) batch_bytes: usize,
 }
 
 impl Source<'_> {
-    /// Returns the position of a client that holds the complete state at `index`.
+    /// Returns the stream position for a client that has received the complete state at `index`.
     pub(super) const fn position(&self, index: Index) -> Position {
         Position { index, scope: Some(self.scope), partial: None }
     }
@@ -52,13 +53,14 @@ impl Source<'_> {
         instances
     }
 
-    /// Returns whether the store has the tombstones of all selected keys that were deleted after `index`.
+    /// Returns whether the store still knows every deletion of a selected key after `index`. The store knows a deletion
+    /// as long as it keeps the tombstone.
     pub(super) fn knows_deletions_after(&self, index: Index) -> bool {
         self.selection.ranges.is_empty() || self.store.tombstone_floor() <= index
     }
 }
 
-/// Adds the change of a key to an event, and returns its size.
+/// Adds a key change to an event, and returns the change's size.
 pub(super) fn add_key(event: &mut Event, change: KeyChange) -> usize {
     let size = ROW_BYTES + change.size();
     match change {
@@ -68,7 +70,7 @@ pub(super) fn add_key(event: &mut Event, change: KeyChange) -> usize {
     size
 }
 
-/// Adds the change of a service to an event, and returns its size.
+/// Adds a service change to an event, and returns the change's size.
 pub(super) fn add_service(event: &mut Event, change: ServiceChange) -> usize {
     let size = ROW_BYTES + wire::size(&change);
     event.services.push(change);

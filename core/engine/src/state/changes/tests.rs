@@ -1,3 +1,5 @@
+//! Tests of change stream reads. A model client applies the events, and the tests compare its state with the store.
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -15,7 +17,7 @@ use crate::state::store::kv::{Command as Kv, Mode, Sweeping};
 use crate::state::store::{Command, Store, history};
 use crate::time::Instant;
 
-/// A server, and one client that applies its events.
+/// A test fixture with a server and one client that applies the server's events.
 struct Bench {
     store: Store,
     journal: Journal,
@@ -46,7 +48,7 @@ fn register(node: &str, service: &str, port: i64) -> Command {
     Command::Register(Box::new(Registration { node, service: Some(service), checks: Vec::new() }))
 }
 
-/// Returns the permission to read everything but the keys and nodes with this prefix.
+/// Returns permissions to read everything except the keys and nodes with this prefix.
 fn all_but(prefix: &str) -> Authority {
     let mut policy = Policy::default();
     policy.keys.insert(prefix, Access::Deny);
@@ -55,7 +57,8 @@ fn all_but(prefix: &str) -> Authority {
 }
 
 impl Bench {
-    /// Returns a client that has not read yet. It watches the key `b`, the prefix `a` and the service `web`, and may not read `ab`.
+    /// Creates a fixture with a client that has not read anything yet. The client watches the key `b`, the prefix `a`
+    /// and the service `web`, and may not read the prefix `ab`.
     fn new() -> Self {
         let store = Store::default();
         let selection = Selection::new(vec!["b".into()], vec!["a".into()], &["Web".to_owned()]).unwrap();
@@ -80,7 +83,8 @@ impl Bench {
         self.states.insert(self.store.index(), all.value);
     }
 
-    /// Makes one read, and checks that each complete unit leaves the client with the state at its index.
+    /// Performs one read. After each complete state or change, asserts that the client's state equals the store's state
+    /// at that index.
     fn read(&mut self) -> Vec<Event> {
         self.journal.keep_for(&self.store, &self.selection, Instant::ZERO);
         let batch = read(&self.source(), self.position.as_ref(), true).unwrap();
@@ -202,7 +206,7 @@ fn reaped_tombstones_reset_only_a_client_that_needs_them() {
 }
 
 #[test]
-fn other_rules_selectors_or_clusters_reset_the_client() {
+fn changed_rules_selectors_or_cluster_reset_the_client() {
     let mut bench = Bench::new();
     bench.read();
     bench.authority = all_but("ac");
@@ -251,7 +255,7 @@ fn old_position_cannot_read_a_purged_value() {
 }
 
 #[test]
-fn merged_unit_omits_a_service_whose_readable_instances_are_unchanged() {
+fn merged_change_omits_a_service_whose_readable_instances_are_unchanged() {
     let mut bench = Bench::new();
     for command in [register("n1", "web", 80), put("a1", 1), put("a2", 1), put("a3", 1)] {
         bench.apply(command);
@@ -264,7 +268,7 @@ fn merged_unit_omits_a_service_whose_readable_instances_are_unchanged() {
 }
 
 #[test]
-fn changes_of_a_large_service_wait_for_a_turn_and_fill_a_batch() {
+fn large_service_changes_are_deferred_and_limited_per_batch() {
     let mut bench = Bench::new();
     (0..256).for_each(|number| bench.apply(register(&format!("n{number}"), "web", 80)));
     bench.read();

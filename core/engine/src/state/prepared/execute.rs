@@ -13,24 +13,25 @@ use crate::rng::Rng;
 use crate::state::store::Store;
 use crate::time::Duration;
 
-/// The number of instances at the front among which one on the very node to sort by is looked for and moved to the
-/// first place: with known coordinates it is not far behind, and without them further search is of no use.
+/// The number of leading instances that are searched for one on the `near` node. A matching instance is moved to the
+/// front. If coordinates are known, that instance is already near the front. Without coordinates, a longer search is
+/// not worthwhile.
 const SEARCH_DEPTH: usize = 10;
 
-/// The parameters of an execution.
+/// The parameters for executing a prepared query.
 #[derive(Clone, Copy, Debug)]
 pub struct Asking<'a> {
-    /// The query's ID or name, or a name that a template applies to.
+    /// The query's ID or name, or a name that matches a template.
     pub name: &'a str,
-    /// The maximum number of instances; 0 for all.
+    /// The maximum number of instances, or 0 for no limit.
     pub limit: usize,
-    /// The node to sort by distance from; takes precedence over that of the query.
+    /// The reference node. Instances are sorted by their distance from this node. Overrides the query's `near` setting.
     pub near: Option<&'a str>,
-    /// The agent that received the call.
+    /// The name of the agent that received the call.
     pub agent: &'a str,
     /// The address of the client.
     pub client: Option<IpAddr>,
-    /// This datacenter.
+    /// The name of the local datacenter.
     pub datacenter: &'a str,
 }
 
@@ -43,12 +44,13 @@ pub fn execute(store: &Store, asking: Asking<'_>, rng: &mut Rng) -> Result<Execu
     Ok(find(store, &query, asking, rng))
 }
 
-/// Finds the instances that a query stands for.
+/// Returns the instances that match a query.
 pub fn find(store: &Store, query: &Query, asking: Asking<'_>, rng: &mut Rng) -> ExecutedQuery {
     find_visible(store, query, asking, rng, |_| true)
 }
 
-/// Finds the instances as [`find`] does, among those that are visible to the caller. Others do not count towards the limit.
+/// Returns the instances that match a query and are visible to the caller. Otherwise behaves like [`find`]. Hidden
+/// instances do not count towards the limit.
 pub(crate) fn find_visible(
     store: &Store,
     query: &Query,
@@ -105,19 +107,19 @@ fn instances_of(store: &Store, service: &str) -> Vec<Instance> {
     }
 }
 
-/// Returns whether the instance's checks allow it in the result.
+/// Returns whether the instance's checks are healthy enough for the query.
 fn is_allowed(instance: &Instance, lookup: &Service) -> bool {
     let mut checks = instance.checks.iter().filter(|check| !lookup.ignored_checks.contains(&check.id));
     checks.all(|check| check.status != CRITICAL && (!lookup.only_passing || check.status == PASSING))
 }
 
-/// Returns whether metadata includes all that is wanted.
+/// Returns whether `meta` contains every entry of `wanted`.
 fn has_all(meta: &Meta, wanted: &Meta) -> bool {
     wanted.iter().all(|(key, value)| meta.get(key) == Some(value))
 }
 
-/// Returns whether an instance has all of these tags, and none of those with a `!`. Case is ignored; `tags` must be in
-/// lower case.
+/// Returns whether an instance matches `tags`. The instance must have every plain tag, and none of the tags that are
+/// prefixed with `!`. The comparison ignores case, and `tags` must be lowercase.
 fn has_tags(instance: &Instance, tags: &[String]) -> bool {
     let has = |tag: &str| instance.service.tags.iter().flatten().any(|own| own.to_lowercase() == tag);
     tags.iter().all(|tag| match tag.strip_prefix('!') {
@@ -126,7 +128,7 @@ fn has_tags(instance: &Instance, tags: &[String]) -> bool {
     })
 }
 
-/// Shuffles instances, all permutations being equally likely (Durstenfeld 1964).
+/// Shuffles instances uniformly (Durstenfeld 1964).
 fn shuffle(instances: &mut [Instance], rng: &mut Rng) {
     for end in (1..instances.len()).rev() {
         let other = usize::try_from(rng.below(end as u64 + 1)).unwrap_or(end);
@@ -134,12 +136,12 @@ fn shuffle(instances: &mut [Instance], rng: &mut Rng) {
     }
 }
 
-/// Returns the name of the node with an address.
+/// Returns the name of the node that has this address.
 fn node_at(store: &Store, address: IpAddr) -> Option<&str> {
     store.nodes().find(|node| node.address.parse() == Ok(address)).map(|node| &*node.name)
 }
 
-/// Sorts instances by their distance from a node. Those without a known coordinate come last.
+/// Sorts instances by their distance from the node `near`. Instances without a known coordinate come last.
 fn sort_by_distance(instances: &mut [Instance], store: &Store, near: &str) {
     if let Some(from) = store.coordinate(near) {
         let far = |node: &str| store.coordinate(node).map_or(Duration::MAX, |coordinate| distance(from, coordinate));
@@ -151,8 +153,9 @@ fn sort_by_distance(instances: &mut [Instance], store: &Store, near: &str) {
     }
 }
 
-/// Returns the datacenters to ask if this one has no instance, in order: the nearest known ones, then the known ones
-/// that the query names.
+/// Returns the failover datacenters in the order to try them. They are used if this datacenter has no matching
+/// instance. The nearest datacenters come first, followed by those that the query names. Unknown datacenters are
+/// skipped.
 #[must_use]
 pub fn candidates<'a>(failover: &'a Failover, known: &'a [String]) -> Vec<&'a str> {
     let nearest = usize::try_from(failover.nearest_n).unwrap_or(0);
@@ -168,7 +171,7 @@ pub fn candidates<'a>(failover: &'a Failover, known: &'a [String]) -> Vec<&'a st
 /// Returns the query that would be executed.
 ///
 /// # Errors
-/// As [`execute`].
+/// Fails in the same cases as [`execute`].
 pub fn explain(store: &Store, name: &str) -> Result<Arc<Query>, Error> {
     resolve(store, name)
 }

@@ -1,4 +1,4 @@
-//! Queries that are asked of a store with a few instances.
+//! Tests that execute prepared queries against a store with a few instances.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::coordinate::Coordinate;
 use crate::state::store::Command;
 use crate::state::store::prepared::Command as Change;
 
-/// Enters an instance of `web` on a node, with a check in this state.
+/// Registers an instance of `web` on a node, with a check that has this status.
 fn register(store: &mut Store, node: &str, tags: &[&str], status: &str) {
     let service = Service {
         id: "web".to_owned(),
@@ -30,7 +30,8 @@ fn register(store: &mut Store, node: &str, tags: &[&str], status: &str) {
     store.apply(store.index().next(), Command::Register(Box::new(registration)));
 }
 
-/// A store in which `web` is on the nodes `a` to `d`, the last of which is critical, and on `w`, with a warning.
+/// Returns a store with instances of `web` on the nodes `a` to `d` and `w`. The check on `d` is critical, and the check
+/// on `w` has a warning.
 fn store() -> Store {
     let mut store = Store::default();
     store.note_applied(crate::id::Index(1));
@@ -46,8 +47,8 @@ fn store() -> Store {
     store
 }
 
-/// Keeps a query of this name for `web`.
-fn keep(store: &mut Store, name: &str, service: prepared::Service, template: &str) -> Uuid {
+/// Stores a query with this name, and returns its ID.
+fn create_query(store: &mut Store, name: &str, service: prepared::Service, template: &str) -> Uuid {
     let id = Uuid::from_u128(u128::from(store.index().0));
     let template = Template { kind: template.to_owned(), regexp: String::new(), remove_empty_tags: false };
     let query = Query { id, name: name.to_owned(), template, service, ..Query::default() };
@@ -68,7 +69,7 @@ fn nodes(found: &ExecutedQuery) -> Vec<&str> {
     found.instances.iter().map(|instance| instance.node.name.as_str()).collect()
 }
 
-/// Those that are found, in the order of their names.
+/// Executes a query, and returns the node names of the result, sorted and concatenated.
 fn sorted(store: &Store, name: &str) -> String {
     let found = execute(store, asking(name), &mut Rng::seeded(1)).unwrap();
     nodes(&found).into_iter().collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().concat()
@@ -79,12 +80,12 @@ fn instances_are_filtered_by_health_and_tags() {
     let mut s = store();
     let tagged =
         |tags: &[&str]| prepared::Service { tags: Some(tags.iter().map(|tag| (*tag).to_owned()).collect()), ..web() };
-    keep(&mut s, "all", web(), "");
-    keep(&mut s, "passing", prepared::Service { only_passing: true, ..web() }, "");
-    keep(&mut s, "master", tagged(&["master"]), "");
-    keep(&mut s, "not-v1", tagged(&["!V1"]), "");
-    keep(&mut s, "both", tagged(&["v1", "!master"]), "");
-    keep(&mut s, "none", prepared::Service { service: "nope".to_owned(), ..web() }, "");
+    create_query(&mut s, "all", web(), "");
+    create_query(&mut s, "passing", prepared::Service { only_passing: true, ..web() }, "");
+    create_query(&mut s, "master", tagged(&["master"]), "");
+    create_query(&mut s, "not-v1", tagged(&["!V1"]), "");
+    create_query(&mut s, "both", tagged(&["v1", "!master"]), "");
+    create_query(&mut s, "none", prepared::Service { service: "nope".to_owned(), ..web() }, "");
     let found = ["all", "passing", "master", "not-v1", "both", "none"].map(|name| sorted(&s, name));
     assert_eq!(found, ["abcw", "abc", "a", "cw", "b", ""]);
 }
@@ -92,13 +93,18 @@ fn instances_are_filtered_by_health_and_tags() {
 #[test]
 fn queries_resolve_by_id_name_and_template() {
     let mut s = store();
-    let id = keep(&mut s, "Exact", web(), "");
+    let id = create_query(&mut s, "Exact", web(), "");
     assert_eq!(execute(&s, asking("nope"), &mut Rng::seeded(1)), Err(Error::NoSuchQuery));
     assert_eq!(execute(&s, asking(""), &mut Rng::seeded(1)), Err(Error::NoSuchQuery));
     let suffix = prepared::Service { service: "${name.suffix}".to_owned(), ..web() };
-    keep(&mut s, "", prepared::Service { service: "caught-${name.full}".to_owned(), ..web() }, "name_prefix_match");
-    keep(&mut s, "geo-", suffix, "name_prefix_match");
-    let longest = keep(&mut s, "geo-db-", web(), "name_prefix_match");
+    create_query(
+        &mut s,
+        "",
+        prepared::Service { service: "caught-${name.full}".to_owned(), ..web() },
+        "name_prefix_match",
+    );
+    create_query(&mut s, "geo-", suffix, "name_prefix_match");
+    let longest = create_query(&mut s, "geo-db-", web(), "name_prefix_match");
     let service = |name: &str| explain(&s, name).unwrap().service.service.clone();
     assert_eq!([id.to_string(), "exact".to_owned()].map(|name| service(&name)), ["web", "web"]);
     assert_eq!(
@@ -119,8 +125,8 @@ fn instances_are_shuffled_or_sorted_by_distance() {
     };
     let coordinates = vec![coordinate("a", 3.0), coordinate("b", 1.0), coordinate("c", 2.0)];
     s.apply(s.index().next(), Command::UpdateCoordinates(coordinates));
-    keep(&mut s, "any", web(), "");
-    keep(&mut s, "near", prepared::Service { near: "a".to_owned(), ..web() }, "");
+    create_query(&mut s, "any", web(), "");
+    create_query(&mut s, "near", prepared::Service { near: "a".to_owned(), ..web() }, "");
     let mut rng = Rng::seeded(7);
     let mut ask = |name, near| {
         let found = execute(&s, Asking { near, ..asking(name) }, &mut rng).unwrap();
@@ -153,7 +159,7 @@ fn failover_uses_known_datacenters() {
     assert_eq!(choose(9, &["dc2"]), "dc3 dc2 dc5");
     let mut s = store();
     let failover = Failover { nearest_n: 3, datacenters: Some(vec!["dc2".to_owned()]) };
-    keep(&mut s, "far", prepared::Service { service: "nope".to_owned(), failover, ..web() }, "");
+    create_query(&mut s, "far", prepared::Service { service: "nope".to_owned(), failover, ..web() }, "");
     let found = execute(&s, asking("far"), &mut Rng::seeded(1)).unwrap();
     assert_eq!((found.failovers, &*found.datacenter), (0, "dc1"), "none is known");
 }

@@ -1,9 +1,9 @@
-//! Prepared queries: their validation and execution.
+//! Validation and execution of prepared queries.
 //!
-//! The store holds queries as they were given, and finds them by name. This module gives them their meaning: [`check`]
-//! validates a query before it enters the log; [`template`] fills in the variables of a template; [`mod@execute`] looks
-//! the service up in the catalog. Execution needs randomness, as instances come in random order unless the nearest are
-//! requested first; so only a caller with random numbers has a view do it.
+//! The store keeps queries as submitted and looks them up by name. This module interprets the queries. [`check`]
+//! validates a query before it enters the log, [`template`] substitutes the variables of a template, and
+//! [`mod@execute`] looks up the service in the catalog. Instances are returned in random order unless they are sorted
+//! by distance. A view can therefore execute a query only if the caller supplies a random number generator.
 
 pub mod execute;
 pub mod template;
@@ -19,13 +19,13 @@ use crate::duration;
 use crate::state::store::Store;
 use crate::state::store::prepared::parse;
 
-/// The placeholder of a redacted token. No token has this ID.
+/// The placeholder for a redacted token. No token has this ID.
 pub(crate) const REDACTED: &str = "<hidden>";
 
-/// Checks what is wrong with a query whatever the store holds.
+/// Validates the parts of a query that do not depend on the store.
 ///
 /// # Errors
-/// Returns the reason in Consul's words.
+/// Fails with Consul's error text if the query is invalid.
 pub fn check(query: &Query) -> Result<(), Error> {
     let invalid = |why: String| Err(Error::BadQuery(format!("Invalid prepared query: {why}")));
     if query.token == REDACTED {
@@ -54,10 +54,10 @@ pub fn check(query: &Query) -> Result<(), Error> {
     Ok(())
 }
 
-/// Finds a query by its ID, its name, or a name that a template applies to, and fills in its variables.
+/// Looks up a query by its ID, its name, or a name that matches a template. Substitutes a template's variables.
 ///
 /// # Errors
-/// Fails if there is none, or if the ID is that of a template.
+/// Fails if no query matches, or if `name` is the ID of a template.
 pub fn resolve(store: &Store, name: &str) -> Result<Arc<Query>, Error> {
     if name.is_empty() {
         return Err(Error::NoSuchQuery);
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn query_errors_are_consuls() {
+    fn query_errors_match_consul() {
         assert_eq!(check(&query("s")), Ok(()));
         assert_eq!(check(&Query { dns_ttl: "10s".to_owned(), ..query("s") }), Ok(()));
         assert_eq!(error_of(&query("")), "Invalid prepared query: Must provide a Service name to query");

@@ -1,21 +1,23 @@
-//! Templates of prepared queries, whose variables are filled in from the name that a client asks for.
+//! Prepared query templates. The values of a template's variables come from the name that the client requests.
 //!
-//! Variables are allowed in the service's name, in the names of nodes and datacenters, in tags, in
-//! the values of metadata, and in the IDs of checks. `${name.full}` is
-//! the requested name, `${name.prefix}` the template's own, `${name.suffix}` the rest of the requested name after it,
-//! and `${match(N)}` the N-th group of the template's expression, the whole match being the 0th. `$${` stands for `${`
-//! itself.
+//! Variables are allowed in the service name, node and datacenter names, tags, metadata values and check IDs:
+//!
+//! - `${name.full}` is the requested name.
+//! - `${name.prefix}` is the template's name.
+//! - `${name.suffix}` is the rest of the requested name after the prefix.
+//! - `${match(N)}` is capture group N of the template's regular expression. Group 0 is the whole match.
+//! - `$${` is a literal `${`.
 
 use crate::api::prepared::Query;
 use crate::rules::pattern;
 
-/// The only type of template.
+/// The only supported template type.
 const NAME_PREFIX_MATCH: &str = "name_prefix_match";
 
 /// Validates a template.
 ///
 /// # Errors
-/// Returns the reason, in Consul's words where it is one of Consul's.
+/// Fails if the template is invalid. If Consul has an equivalent error, the message uses Consul's text.
 pub fn check(query: &Query) -> Result<(), String> {
     let kind = &query.template.kind;
     if kind != NAME_PREFIX_MATCH {
@@ -24,10 +26,10 @@ pub fn check(query: &Query) -> Result<(), String> {
     render(query, &query.name).map(drop)
 }
 
-/// Returns the query that a template becomes for a name. It has the template's own name and ID.
+/// Renders a template for the requested name. The resulting query keeps the template's name and ID.
 ///
 /// # Errors
-/// As [`check`], which validated the template before it was stored.
+/// Fails in the same cases as [`check`], which validated the template before it was stored.
 pub fn render(query: &Query, name: &str) -> Result<Query, String> {
     let names = Names::of(query, name)?;
     let mut query = query.clone();
@@ -73,7 +75,7 @@ impl<'a> Names<'a> {
             let regexp = regexp.map_err(|why| format!("Bad Regexp: {why}"))?;
             let text = |found: regex::bytes::Match<'_>| String::from_utf8_lossy(found.as_bytes()).into_owned();
             let captures = regexp.captures(full.as_bytes());
-            // A group that took no part is empty.
+            // A group that did not participate in the match is empty.
             groups.extend(
                 captures.iter().flat_map(|found| found.iter().map(|group| group.map(text).unwrap_or_default())),
             );
@@ -81,7 +83,7 @@ impl<'a> Names<'a> {
         Ok(Self { full, prefix, suffix, groups })
     }
 
-    /// Replaces all variables in a text. `path` is the text's field in the query's service.
+    /// Substitutes all variables in `text`. `path` returns the name of the field, for error messages.
     fn fill(&self, text: &mut String, path: impl Fn() -> String) -> Result<(), String> {
         if text.contains("${") {
             *text = self.filled(text).map_err(|why| format!("Bad format '{text}' in Service{}: {why}", path()))?;
@@ -115,7 +117,7 @@ impl<'a> Names<'a> {
             }
             let number: i64 = argument.trim().parse().map_err(|_| format!("match takes a number, not '{argument}'"))?;
             let group = usize::try_from(number).ok().and_then(|number| self.groups.get(number));
-            // Which groups there are may depend on the name.
+            // The set of groups can depend on the requested name, so a missing group is not an error.
             return Ok(group.map_or("", String::as_str));
         }
         match part {
@@ -142,7 +144,7 @@ mod tests {
         Query { name: name.to_owned(), template, service, ..Query::default() }
     }
 
-    /// What a text becomes, of a template `geo-` with this expression.
+    /// Renders `text` in a template. The template is named `geo-` and has this regular expression.
     fn filled(text: &str, regexp: &str, name: &str) -> Result<String, String> {
         let service = Service { service: text.to_owned(), ..Service::default() };
         render(&template("geo-", regexp, service), name).map(|query| query.service.service)

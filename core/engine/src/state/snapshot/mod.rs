@@ -1,28 +1,28 @@
-//! Snapshots: the store at one position of the log, with what Raft needs to continue from there.
+//! Snapshots: the store at one log position, with the metadata that raft needs to continue from there.
 //!
-//! A snapshot is an [`image`](mod@image) of the store that contains Raft's [`SnapshotMeta`]. The very same bytes are
-//! the file on a server's disk, what a leader sends to a follower that lags behind, and the archive of `GET
-//! /v1/snapshot`.
+//! A snapshot is an [`image`](mod@image) of the store that includes raft's [`SnapshotMeta`]. The same bytes are used
+//! for the file on a server's disk, for the transfer from a leader to a lagging follower, and for the archive returned
+//! by `GET /v1/snapshot`.
 //!
 //! # Format
 //!
-//! | | |
+//! | chunk | contents |
 //! |---|---|
-//! | piece 0 | the [`SnapshotMeta`], encoded by [`wire`]; all values that the store has once |
-//! | pieces 1 … n-1 | the rows of the store, each piece about as large as the writer was told |
-//! | piece n | the number of pieces and rows, and a checksum of the pieces' checksums |
+//! | 0 | the [`SnapshotMeta`], encoded by [`wire`], and the store's singleton values |
+//! | 1 … n-1 | the rows of the store, in chunks of approximately the configured size |
+//! | n | the number of chunks and rows, and a checksum of the chunks' checksums |
 //!
-//! Each piece begins with a header with the version, the piece's number, its length and its checksum; the page of
-//! [`image`](mod@image) describes the bytes. So a snapshot that was truncated, damaged or put together from two is
-//! always recognized, and nothing of it is ever used.
+//! Each chunk starts with a header that contains the format version and the chunk's number, length and checksum.
+//! [`image`](mod@image) describes the byte layout. The decoder therefore always detects a snapshot that is truncated,
+//! corrupt or spliced from two snapshots. No part of such a snapshot is used.
 //!
 //! # Files
 //!
-//! | name below the data directory | |
+//! | path in the data directory | contents |
 //! |---|---|
 //! | `raft/snapshot-<index>-<term>` | a complete, durable snapshot; both numbers have 20 digits, so that names sort by age |
-//! | `raft/snapshot.new` | a snapshot that is being written; worthless after a crash |
-//! | `raft/snapshot.received` | a snapshot that is being received from the leader; worthless after a crash |
+//! | `raft/snapshot.new` | a snapshot that is being written; not used after a crash |
+//! | `raft/snapshot.received` | a snapshot that is being received from the leader; not used after a crash |
 
 use bytes::Bytes;
 
@@ -34,23 +34,22 @@ use crate::protocol::Protocol;
 use crate::raft::{Position, SnapshotMeta};
 use crate::state::store::{Store, image};
 
-/// The file of a snapshot that is being written.
+/// The file name of a snapshot that is being written.
 pub const UNFINISHED: &str = "raft/snapshot.new";
 
-/// The file of a snapshot that is being received from the leader.
+/// The file name of a snapshot that is being received from the leader.
 pub const RECEIVED: &str = "raft/snapshot.received";
 
 const PREFIX: &str = "raft/snapshot-";
 const DIGITS: usize = 20;
 
-/// Returns the file name of the snapshot that ends at a position of the log.
+/// Returns the file name of the snapshot that ends at this log position.
 #[must_use]
 pub fn file_name(position: Position) -> FileName {
     format!("{PREFIX}{:0DIGITS$}-{:0DIGITS$}", position.index.0, position.term.0)
 }
 
-/// Returns the position of the log at which the snapshot with this file name ends; `None` if the name is not that of a
-/// snapshot.
+/// Parses the log position from a snapshot's file name. Returns `None` for any other name.
 #[must_use]
 pub fn position_of(name: &str) -> Option<Position> {
     let (index, term) = name.strip_prefix(PREFIX)?.split_once('-')?;
@@ -60,31 +59,33 @@ pub fn position_of(name: &str) -> Option<Position> {
     Some(Position { index: Index(number(index)?), term: Term(number(term)?) })
 }
 
-/// The reason why a snapshot is unreadable. The text is for operators; the caller adds what was read.
+/// The reason why a snapshot is unreadable. The message is meant for operators. The caller adds where the snapshot came
+/// from.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Damaged {
-    /// The bytes are no image of a store.
+    /// The bytes are not a valid store image.
     #[error(transparent)]
     Image(#[from] image::Damaged),
-    /// The bytes are an image of a store, but without a server's [`SnapshotMeta`].
+    /// The bytes are a store image, but they lack a server's [`SnapshotMeta`].
     #[error("the snapshot does not record its log position; use another copy")]
     Meta,
-    /// The store has not applied the part of the log that the snapshot claims to include.
+    /// The store's applied index differs from the index in the snapshot's metadata.
     #[error("the snapshot claims to cover the log up to {claimed}, but its state is at {found}; use another copy")]
     Position {
-        /// The index that the snapshot claims.
+        /// The index in the snapshot's metadata.
         claimed: Index,
-        /// The index that its store has applied.
+        /// The applied index of the snapshot's store.
         found: Index,
     },
 }
 
-/// Encodes a snapshot piece by piece. A clone continues from the same piece and costs O(1).
+/// An encoder that produces a snapshot in chunks. Cloning is O(1), and a clone continues from the same chunk.
 #[derive(Clone, Debug)]
 pub struct Encoder(image::Encoder);
 
 impl Encoder {
-    /// Returns an encoder for `store` with pieces of about `piece_bytes`. A single larger row makes a piece of its own.
+    /// Creates an encoder for `store` with chunks of about `piece_bytes`. A row that is larger than that gets a
+    /// separate chunk.
     ///
     /// # Panics
     /// Panics if the store has not applied the log exactly up to `meta`'s position.
@@ -94,24 +95,24 @@ impl Encoder {
         Self(image::Encoder::new(wire::encode(meta).into(), store, piece_bytes))
     }
 
-    /// Returns the next piece; `None` after the last one.
+    /// Returns the next chunk, or `None` after the last chunk.
     pub fn next_piece(&mut self) -> Option<Bytes> {
         self.0.next_piece()
     }
 
-    /// Returns the number of pieces so far, which is the number of the next one.
+    /// Returns the number of chunks encoded so far, which is also the number of the next chunk.
     #[must_use]
     pub fn pieces(&self) -> u32 {
         self.0.pieces()
     }
 
-    /// Returns the store without encoding the rest.
+    /// Returns the store without encoding the remaining chunks.
     #[must_use]
     pub fn into_store(self) -> Store {
         self.0.into_store()
     }
 
-    /// Returns whether the last piece was encoded.
+    /// Returns whether the last chunk has been encoded.
     #[must_use]
     pub fn is_finished(&self) -> bool {
         self.0.is_finished()
@@ -137,7 +138,7 @@ pub struct Snapshot {
     pub bytes: u64,
 }
 
-/// Decodes a snapshot, building its store along the way. Buffers one piece at most.
+/// A decoder that builds a snapshot's store incrementally. It buffers at most one chunk.
 #[derive(Clone, Debug, Default)]
 pub struct Decoder {
     image: image::Decoder,
@@ -151,7 +152,7 @@ impl Decoder {
         Self::default()
     }
 
-    /// Returns a decoder that refuses the snapshots of newer versions of the protocol than this one.
+    /// Creates a decoder that rejects snapshots from protocol versions newer than `protocol`.
     #[must_use]
     pub fn knowing(protocol: Protocol) -> Self {
         let mut decoder = Self::new();
@@ -159,28 +160,28 @@ impl Decoder {
         decoder
     }
 
-    /// Reads the next bytes, which may be split anywhere.
+    /// Decodes the next bytes of the snapshot. The input may be split at any offset.
     ///
     /// # Errors
-    /// Fails if the bytes are no continuation of the snapshot; then all later calls fail too.
+    /// Fails if the bytes are not a valid continuation of the snapshot. All later calls then fail too.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), Damaged> {
         self.bytes += bytes.len() as u64;
         Ok(self.image.feed(bytes)?)
     }
 
-    /// Returns whether the last piece was read.
+    /// Returns whether the last chunk has been read.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.image.is_complete()
     }
 
-    /// Returns the number of pieces that were read, which is the number of the next one.
+    /// Returns the number of chunks read so far, which is also the number of the next chunk.
     #[must_use]
     pub fn pieces(&self) -> u32 {
         self.image.pieces()
     }
 
-    /// Returns the number of bytes that were read.
+    /// Returns the number of bytes read so far.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
@@ -189,7 +190,7 @@ impl Decoder {
     /// Returns the snapshot.
     ///
     /// # Errors
-    /// Fails if bytes are missing or were rejected, or if metadata and store do not match.
+    /// Fails if the snapshot is incomplete or invalid, or if its metadata does not match its store.
     pub fn finish(self) -> Result<Snapshot, Damaged> {
         let (meta, store) = self.image.finish()?;
         let meta: SnapshotMeta = wire::decode(&meta).map_err(|_| Damaged::Meta)?;
@@ -200,7 +201,7 @@ impl Decoder {
     }
 }
 
-/// Returns a snapshot for an operator to save. It costs nothing until its pieces are read.
+/// Returns a snapshot for an operator to save. The chunks are encoded lazily, as they are read.
 ///
 /// # Panics
 /// Panics if the store has not applied the log exactly up to `meta`'s position.
@@ -273,7 +274,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "position must match")]
-    fn encoder_panics_on_other_position() {
+    fn encoder_panics_on_mismatched_position() {
         drop(Encoder::new(&meta(5), Store::default(), 100));
     }
 }

@@ -1,4 +1,4 @@
-//! The form of a query's result in release 0.1.0. [`Store::read`] now returns a [`QueryResult`].
+//! The deprecated query result types of release 0.1.0. Use [`Store::read`], which returns a [`QueryResult`].
 #![allow(deprecated)]
 
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ pub struct Answer {
     pub body: Body,
 }
 
-/// The result of a query, by the request that it answers.
+/// The result of a query, with one variant for each kind of request.
 #[deprecated(note = "use `api::Response`")]
 #[derive(Clone, Debug, PartialEq)]
 pub enum Body {
@@ -44,17 +44,17 @@ pub enum Body {
     HealthOf(Vec<api::health::Instance>),
     /// The coordinates of nodes.
     Coordinates(Vec<api::coordinate::NodeCoordinate>),
-    /// Sessions, by ID.
+    /// Sessions, sorted by ID.
     Sessions(Vec<Arc<Session>>),
     /// The outcome of a transaction.
     Txn(api::txn::Outcome),
-    /// Prepared queries, by ID.
+    /// Prepared queries, sorted by ID.
     Queries(api::prepared::Queries),
-    /// Tokens, by ID.
+    /// Tokens, sorted by ID.
     Tokens(Vec<Arc<api::acl::Token>>),
-    /// A token that the agent already knows.
+    /// The token is unchanged from the version that the agent already has.
     KnownToken,
-    /// A prepared query that does not exist.
+    /// The prepared query does not exist.
     NoSuchQuery,
 }
 
@@ -83,7 +83,7 @@ impl Body {
 }
 
 impl Store {
-    /// Returns the answer to a query; `None` if the request is a write, or has no answer in this form.
+    /// Returns the answer to a query, or `None` if the request is a write or `Body` cannot represent its result.
     #[deprecated(note = "use `Store::read`")]
     #[must_use]
     pub fn query<'a>(&self, query: impl Into<StoreQuery<'a>>) -> Option<Answer> {
@@ -91,7 +91,7 @@ impl Store {
     }
 }
 
-/// Converts a result. A reply for which [`Body`] has no variant is returned as the error.
+/// Converts a `QueryResult`. If [`Body`] has no variant for the reply, the reply is returned as the error.
 impl TryFrom<QueryResult> for Answer {
     type Error = api::Reply;
 

@@ -1,12 +1,14 @@
-//! Changes of very many keys, which are noted at once and written to the rows step by step.
+//! The backlog of large changes. A change that affects many keys is recorded here immediately, but is written to the
+//! rows incrementally.
 //!
-//! Every read pays for this in complexity. The reason is that no write should wait longer than 100 ms, and none is applied
-//! during another. Among a million keys, deleting 250,000 row by row takes 350 ms of processor time, and ending a session with
-//! 250,000 locks 440 ms. Noting them takes 22 ms and next to nothing (`benches/large_changes.rs`).
+//! The backlog makes every read more complex. It exists because commands are applied one at a time, and no write should
+//! wait longer than 100 ms. In a table of a million keys, deleting 250,000 keys row by row takes 350 ms of CPU time,
+//! compared with 22 ms with the backlog. Ending a session with 250,000 locks takes 440 ms row by row, and almost no
+//! time with the backlog (`benches/large_changes.rs`).
 //!
-//! Once a change is noted, everybody sees each row as its [`PendingChange`] says. The table
-//! [sweeps](super::kv::Table::sweep) the backlog: it *settles* one row after the other, which writes to it what
-//! everybody sees already. A row is also settled before anything else is written under its key.
+//! Once a change is recorded, readers see each row with its [`PendingChange`] applied. The table
+//! [sweeps](super::kv::Table::sweep) the backlog by *settling* one row after another. Settling writes the pending
+//! change to the row, and readers observe no difference. A row is also settled before any other write to its key.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,58 +23,61 @@ use crate::api::kv::Key;
 use crate::api::session::{Behavior, Session};
 use crate::id::{Index, SessionId};
 
-/// The changes of a row that are noted, and not written to it yet.
+/// The pending changes to one row. They are recorded in the backlog but not yet written to the row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct PendingChange {
-    /// When its lock was released.
+    /// The index at which the row's lock was released.
     pub(super) released: Option<Index>,
-    /// When it was deleted.
+    /// The index at which the row was deleted.
     pub(super) deleted: Option<Index>,
-    /// The lock delay that has begun for its key.
+    /// The lock delay that has started for the row's key.
     pub(super) delay: Option<Delay>,
 }
 
-/// The deletion of all keys with a prefix. What was written before is deleted.
+/// A pending deletion of all keys with a prefix. It applies to the rows that were written before `index`.
 #[derive(Clone, Debug)]
-struct Tree {
+struct DeletedTree {
     index: Index,
     /// The last key that was swept.
     swept: Option<Key>,
-    /// The number of unsettled rows that it deleted.
+    /// The number of rows that still have to be deleted.
     left: usize,
 }
 
-/// The end of a session. What it held is released or deleted.
+/// An ended session whose keys still have to be released or deleted.
 #[derive(Clone, Debug)]
-struct End {
+struct EndedSession {
     index: Index,
     session: Arc<Session>,
-    /// The keys that it held, without those that were swept. Trees that were deleted before may contain some of them.
+    /// The session's keys that have not been swept yet. An earlier tree deletion may already have deleted some of these
+    /// keys.
     keys: OrdSet<Key>,
-    /// The number of unsettled rows that it released or deleted.
+    /// The number of rows that still have to be released or deleted.
     left: usize,
 }
 
-/// The changes with unsettled rows. Finding the pending change of a row takes one lookup for its holder, and one more for each distinct
-/// length of the prefixes, however many changes there are.
+/// The large changes that are not fully written to the rows yet. Finding a row's pending change takes one lookup for
+/// the row's lock holder, plus one for each distinct prefix length. The cost does not depend on the number of changes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Backlog {
-    /// The deleted trees by prefix; those of one prefix in their order.
-    trees: OrdMap<Key, Vec<Tree>>,
-    /// The lengths of their prefixes, each once, and perhaps some of settled trees.
+    /// The deleted trees by prefix. Deletions of the same prefix are in log order.
+    trees: OrdMap<Key, Vec<DeletedTree>>,
+    /// The distinct lengths of the prefixes in `trees`. May include lengths of trees that are already settled.
     lengths: Vec<usize>,
-    /// The ended sessions by ID. An ID may return, so there may be several.
-    ends: OrdMap<SessionId, Vec<End>>,
-    /// The number of unsettled rows that were deleted at each index.
+    /// The ended sessions by ID. An ID can be reused, so it may have several entries.
+    ends: OrdMap<SessionId, Vec<EndedSession>>,
+    /// The number of rows that still have to be deleted, by the index of the deletion.
     deleted: OrdMap<Index, usize>,
-    /// The number of unsettled rows whose keys have each lock delay.
+    /// The number of unsettled rows for each lock delay.
     delays: OrdMap<Delay, usize>,
-    /// The number of unsettled rows that each session held when a tree was deleted at this index. It has not ended since.
+    /// The number of locks that each session has lost to a tree deletion, counting only unsettled rows. The key is the
+    /// session and the index of the deletion. A session's entries are removed when the session ends.
     lost: OrdMap<(SessionId, Index), usize>,
 }
 
 impl Backlog {
-    /// Adds the deletion of the tree below a prefix, which has so many keys in all, and so many of each session that holds some.
+    /// Records the deletion of the tree under `prefix`. `keys` is the number of deleted keys. `held` gives the number
+    /// of these keys that each session had locked.
     pub(super) fn delete_tree(&mut self, index: Index, prefix: Key, keys: usize, held: BTreeMap<SessionId, usize>) {
         if keys == 0 {
             return;
@@ -84,10 +89,10 @@ impl Backlog {
         if !self.lengths.contains(&prefix.len()) {
             self.lengths.push(prefix.len());
         }
-        self.trees.entry(prefix).or_default().push(Tree { index, swept: None, left: keys });
+        self.trees.entry(prefix).or_default().push(DeletedTree { index, swept: None, left: keys });
     }
 
-    /// Adds the end of a session that held these keys, as far as they were not deleted since. Returns how many were not.
+    /// Records the end of a session that held `keys`. Returns how many of those keys still existed.
     pub(super) fn end_session(&mut self, index: Index, session: Arc<Session>, keys: OrdSet<Key>) -> usize {
         let lost: Vec<(SessionId, Index)> =
             self.lost.range((session.id, Index(0))..=(session.id, Index(u64::MAX))).map(|(of, _)| *of).collect();
@@ -99,7 +104,7 @@ impl Backlog {
             if let Some(delay) = Delay::after(index, &session) {
                 *self.delays.entry(delay).or_default() += left;
             }
-            self.ends.entry(session.id).or_default().push(End { index, session, keys, left });
+            self.ends.entry(session.id).or_default().push(EndedSession { index, session, keys, left });
         }
         left
     }
@@ -109,38 +114,55 @@ impl Backlog {
         self.trees.is_empty() && self.ends.is_empty()
     }
 
-    /// Returns how many unsettled rows were deleted after this index, at each index.
+    /// Returns whether a row with `prefix` may be unsettled.
+    pub(super) fn may_concern(&self, prefix: &[u8]) -> bool {
+        !self.ends.is_empty() || self.trees.keys().any(|tree| tree.starts_with(prefix) || prefix.starts_with(tree))
+    }
+
+    /// Returns the pending deletions after `index`. Each item holds the index of a deletion and its number of unsettled
+    /// rows.
     pub(super) fn deleted_after(&self, index: Index) -> impl DoubleEndedIterator<Item = (Index, usize)> {
         self.deleted.range(index.next()..).map(|(index, count)| (*index, *count))
     }
 
-    /// Returns the index of the last deletion up to and including `up_to` that has unsettled rows.
+    /// Returns the index of the newest deletion that has unsettled rows.
+    pub(super) fn newest_deletion(&self) -> Option<Index> {
+        self.deleted.get_max().map(|(index, _)| *index)
+    }
+
+    /// Returns the index of the last deletion that still has unsettled rows. Only deletions up to and including `up_to`
+    /// are considered.
     pub(super) fn last_deletion(&self, up_to: Index) -> Option<Index> {
         self.deleted.range(..=up_to).next_back().map(|(index, _)| *index)
     }
 
-    /// Returns the index of the last deletion that may have unsettled rows with `prefix`, or 0.
+    /// Returns the index of the last pending deletion that may affect rows under `prefix`, or 0 if there is none.
     pub(super) fn latest_under(&self, prefix: &[u8]) -> Index {
         let trees = self.trees.iter().filter(|(tree, _)| tree.starts_with(prefix) || prefix.starts_with(tree));
         let trees = trees.flat_map(|(_, trees)| trees).map(|tree| tree.index);
-        let has_key = |end: &&End| {
+        let has_key = |end: &&EndedSession| {
             let mut keys = end.keys.range::<_, [u8]>((Bound::Included(prefix), Bound::Unbounded));
             end.session.behavior == Behavior::Delete && keys.next().is_some_and(|key| key.starts_with(prefix))
         };
         trees.chain(self.ends.values().flatten().filter(has_key).map(|end| end.index)).max().unwrap_or_default()
     }
 
-    /// Returns the lock delays of unsettled rows that began after this index.
+    /// Returns the pending lock delays that began after `index`. A delay is pending until its rows are settled.
     pub(super) fn delays_since(&self, index: Index) -> impl Iterator<Item = Delay> {
         self.delays.range(Delay::first_after(index)..).map(|(delay, _)| *delay)
     }
 
-    /// Returns whether the key of an unsettled row has this lock delay.
+    /// Returns whether the key of any unsettled row has a lock delay.
+    pub(super) fn has_delays(&self) -> bool {
+        !self.delays.is_empty()
+    }
+
+    /// Returns whether any unsettled row has this lock delay.
     pub(super) fn has_delay(&self, delay: Delay) -> bool {
         self.delays.contains_key(&delay)
     }
 
-    /// Returns what has become of a row.
+    /// Returns the pending change of a row.
     pub(super) fn pending(&self, row: &Fields<'_>) -> PendingChange {
         if self.is_empty() {
             return PendingChange::default();
@@ -155,31 +177,34 @@ impl Backlog {
         }
     }
 
-    /// Returns the key of a row with the lock delay that has begun for it, if one has.
+    /// Returns a row's key and its pending lock delay, or `None` if the row has no pending lock delay.
     pub(super) fn delayed(&self, row: &Fields<'_>) -> Option<(&Key, Delay)> {
         let end = self.history(row).0?;
         let key = end.keys.get(row.key).expect("an ended session lists the keys of all its pending rows");
         Some((key, Delay::after(end.index, &end.session)?))
     }
 
-    /// Returns the changes of a row in their order: the end of its holder's session, and the deletion of a tree with its prefix.
-    fn history(&self, row: &Fields<'_>) -> (Option<&End>, Option<(&Key, &Tree)>) {
+    /// Returns the two backlog entries that may affect a row, in the order in which they apply. The first is set if the
+    /// session that holds the row's lock has ended. The second is set if a tree that contains the row was deleted.
+    fn history(&self, row: &Fields<'_>) -> (Option<&EndedSession>, Option<(&Key, &DeletedTree)>) {
         let tree_at = |length: &usize| {
             let (prefix, trees) = self.trees.get_key_value(row.key.get(..*length)?)?;
             trees.iter().find(|tree| tree.index > row.modify_index).map(|tree| (prefix, tree))
         };
-        // A transaction can delete a tree and then a larger one around it, which has deleted only the rest.
+        // A transaction can delete a tree and then an enclosing tree. The second deletion covers only the remaining
+        // rows.
         let tree =
             self.lengths.iter().filter_map(tree_at).min_by_key(|(prefix, tree)| (tree.index, Reverse(prefix.len())));
         let ends = row.session.and_then(|session| self.ends.get(&session));
-        // What was written later is of another session with that ID. Of one index, a transaction comes first.
+        // A row written after the session ended belongs to a newer session with the same ID. Within one index, a
+        // transaction's writes come before the session's end.
         let end = ends.and_then(|ends| ends.iter().find(|end| end.index >= row.modify_index));
         let end = end.filter(|end| tree.is_none_or(|(_, tree)| end.index < tree.index));
         let is_deleted = end.is_some_and(|end| end.session.behavior == Behavior::Delete);
         (end, tree.filter(|_| !is_deleted))
     }
 
-    /// Takes note that a row is settled, and returns what had become of it.
+    /// Marks a row as settled, and returns its pending change.
     pub(super) fn settle(&mut self, row: &Fields<'_>) -> PendingChange {
         let pending = self.pending(row);
         let (end, tree) = self.history(row);
@@ -187,15 +212,15 @@ impl Backlog {
         if let Some(session) = row.session {
             match (end, &tree) {
                 (Some(index), _) => self.settle_end(session, index),
-                (None, Some((_, index))) => discount(&mut self.lost, &(session, *index)),
+                (None, Some((_, index))) => decrement(&mut self.lost, &(session, *index)),
                 (None, None) => {}
             }
         }
         if let Some((prefix, index)) = tree {
             self.settle_tree(&prefix, index);
         }
-        pending.deleted.iter().for_each(|index| discount(&mut self.deleted, index));
-        pending.delay.iter().for_each(|delay| discount(&mut self.delays, delay));
+        pending.deleted.iter().for_each(|index| decrement(&mut self.deleted, index));
+        pending.delay.iter().for_each(|delay| decrement(&mut self.delays, delay));
         pending
     }
 
@@ -220,8 +245,8 @@ impl Backlog {
         }
     }
 
-    /// Returns the keys of the next rows that the table is to settle, after a look at `limit` rows at most, and how many it has looked
-    /// at; `None` if all are settled.
+    /// Finds the keys to settle next, examining at most `limit` rows. Returns the number of examined rows together with
+    /// the keys, or `None` if all rows are settled.
     pub(super) fn next_keys(&mut self, rows: &Rows, limit: usize) -> Option<(usize, Vec<Key>)> {
         if let Some((prefix, _)) = self.trees.get_min() {
             let prefix = prefix.clone();
@@ -244,8 +269,8 @@ impl Backlog {
     }
 }
 
-/// Takes one from a count, and removes the last.
-fn discount<K: Ord + Clone>(counts: &mut OrdMap<K, usize>, of: &K) {
+/// Decrements a count, and removes its entry when it reaches zero.
+fn decrement<K: Ord + Clone>(counts: &mut OrdMap<K, usize>, of: &K) {
     if let Some(count) = counts.get_mut(of) {
         *count -= 1;
         if *count == 0 {

@@ -1,4 +1,4 @@
-//! The queries that change streams make: keys and services that changed after an index.
+//! Store queries for change streams. These queries find the keys and services that changed after a given index.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -33,12 +33,12 @@ impl KeyChange {
     }
 }
 
-/// The catalog at one index. It shares all unchanged rows with other versions.
+/// A version of the catalog, as of one index. Versions share all unchanged rows.
 #[derive(Debug)]
 pub(crate) struct CatalogVersion(Catalog);
 
 impl CatalogVersion {
-    /// Returns whether a service has so many instances that reading them takes long.
+    /// Returns whether a service has so many instances that reading them is expensive.
     pub(crate) fn is_large(&self, name: &Name) -> bool {
         self.0.has_rows(&CatalogTopic::Health(name.clone()), LONG_QUERY)
     }
@@ -61,9 +61,11 @@ impl Store {
         entry.map_or_else(|| KeyChange::Deleted(key.clone()), |row| KeyChange::Written(Arc::new(row.entry())))
     }
 
-    /// Returns the keys of a range that changed after the index `since`, in byte order. Starts behind the key `after` if the range
-    /// contains it. If `since` is 0, returns all existing keys and no deletions. Otherwise the deletions are complete only if `since` is
-    /// at least [`tombstone_floor`](Self::tombstone_floor).
+    /// Returns the keys in a range that have changed since the index `since`, in byte order. If the key `after` is in
+    /// the range, the result starts after that key.
+    ///
+    /// If `since` is 0, returns all existing keys and no deletions. Otherwise the result also has deletions, but some
+    /// may be missing if `since` is below [`tombstone_floor`](Self::tombstone_floor).
     pub(crate) fn key_changes<'s>(
         &'s self,
         range: &KeyRange,
@@ -89,12 +91,13 @@ impl Store {
         })
     }
 
-    /// Returns the index of the newest deletion of a key whose tombstone was reaped; 0 if there was none.
+    /// Returns the index of the newest reaped key tombstone, or 0 if none was reaped.
     pub(crate) fn tombstone_floor(&self) -> Index {
         self.kv.floor()
     }
 
-    /// Returns the last index at which the instances of a service, their nodes or their checks may have changed.
+    /// Returns the last index at which a service may have changed. This covers the service's instances, their nodes and
+    /// their checks.
     pub(crate) fn service_changed(&self, name: &str) -> Index {
         self.catalog.changed_at(&CatalogTopic::Health(Name::of(name)))
     }

@@ -1,7 +1,7 @@
-//! The commands in the log. A command holds everything that its effect depends on beside the store: whatever is random
-//! or depends on time was decided before it was proposed.
+//! The commands in the raft log. The effect of a command depends only on the command and the store, because random
+//! values and timestamps are chosen before the command is proposed.
 //!
-//! Commands stay in logs on disk: [`Command::encode`] has their bytes.
+//! Commands are persisted in logs on disk, in the format of [`Command::encode`].
 
 use std::fmt;
 
@@ -21,32 +21,33 @@ use crate::api::snapshot::Step;
 use crate::id::{Index, SessionId};
 use crate::protocol::Protocol;
 
-/// A change of the store.
+/// A replicated change to the store.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     /// Changes the key-value store.
     Kv(kv::Command),
-    /// Reaps the tombstones up to and including this index, as they are old enough: a client that still waits with an
-    /// older index is woken once without need.
+    /// Reaps the tombstones up to and including `up_to`. A blocking query that waits at an older index gets one
+    /// spurious wakeup.
     ReapTombstones {
         /// The newest tombstone to reap.
         up_to: Index,
     },
-    /// Sets the settings of autopilot.
+    /// Replaces the autopilot settings.
     SetAutopilot {
-        /// The new settings; the store sets their indexes.
+        /// The new settings. The store assigns their indexes.
         settings: Autopilot,
-        /// The modify index that the current settings must have.
+        /// The check-and-set index, which must match the modify index of the current settings.
         cas: Option<Index>,
     },
-    /// Carries out a step of a restoration: see [`crate::api::snapshot::Request::Restore`].
+    /// Performs one step of a restore. See [`crate::api::snapshot::Request::Restore`].
     Restore {
-        /// The ID of the restoration.
+        /// The ID of the restore.
         id: Uuid,
         /// The step.
         step: Step,
     },
-    /// A [`Register`](Self::Register) of a log that began with format version 1. It is read, and never written.
+    /// The legacy form of [`Register`](Self::Register), from logs with format version 1. It is only decoded, never
+    /// written.
     RegisterV1(Box<v1::Registration>),
     /// Deregisters a node, service or check from the catalog.
     Deregister(Deregistration),
@@ -58,12 +59,13 @@ pub enum Command {
     DestroySession {
         /// The ID of the session.
         id: SessionId,
-        /// Whether the session expired; otherwise a client destroys it.
+        /// `true` if the session expired, or `false` if a client destroyed it.
         expired: bool,
     },
-    /// Ends the lock delays of keys, each if it began at the given index.
+    /// Ends the lock delays of the listed keys. Each key is paired with the index at which its delay began. A delay
+    /// that began at another index is kept.
     EndLockDelays(Vec<(Key, Index)>),
-    /// Carries out several operations on keys and the catalog, all of them or none.
+    /// Performs several operations on keys and the catalog atomically.
     Txn(Vec<txn::Op>),
     /// Changes the prepared queries.
     Prepared(prepared::Command),
@@ -71,44 +73,45 @@ pub enum Command {
     Acl(acl::Command),
     /// Registers a node, services or checks in the catalog.
     Register(Box<Registration>),
-    /// Puts a version of the protocol in force, unless a newer one is. From the next entry on, commands may need it.
+    /// Activates a protocol version, unless a newer one is already active. Later commands may require this version.
     Upgrade {
-        /// The version.
+        /// The version to activate.
         to: Protocol,
     },
-    /// Registers services or checks, and their node unless it exists.
+    /// Registers services or checks. Registers their node too, but only if the node does not exist yet.
     RegisterKeepingNode(Box<Registration>),
     /// Writes a key with a TTL, or deletes expired keys.
     Expiry(Box<expiry::Command>),
-    /// Carries out a command, and records its time and author in key history.
+    /// Applies a command, and records the command's time and author in key history.
     Stamped(Box<history::Stamped>),
     /// Changes key history, or rolls keys back.
     History(Box<history::Command>),
 }
 
 impl Command {
-    /// Encodes the command for the log. Also returns the oldest version of the protocol that has a place for all of it.
+    /// Encodes the command for the log. Also returns the oldest protocol version that can represent the command.
     #[must_use]
     pub fn encode(&self) -> (Bytes, Protocol) {
         let (bytes, needed) = layout::encode(self);
         (bytes.into(), needed)
     }
 
-    /// Decodes a command of the log.
+    /// Decodes a command from the log.
     ///
     /// # Errors
-    /// If the bytes are no command, or need a newer version than `knows`.
+    ///
+    /// Fails if the bytes are not a valid command, or if the command requires a protocol version newer than `knows`.
     pub fn decode(bytes: &[u8], knows: Protocol) -> Result<Self, Invalid> {
         layout::decode(bytes, knows)
     }
 
-    /// Returns the version of the protocol that an encoded command needs.
+    /// Returns the protocol version that an encoded command requires.
     #[must_use]
     pub fn version_of(bytes: &[u8]) -> Protocol {
         layout::version_of(bytes)
     }
 
-    /// Returns the command as this version writes it.
+    /// Converts a command in a legacy format to its current form.
     #[must_use]
     pub fn upgraded(self) -> Self {
         match self {
@@ -163,7 +166,7 @@ impl fmt::Display for Command {
                 write!(f, "update-query {} name={} service={}", query.id, query.name, query.service.service)
             }
             Self::Prepared(prepared::Command::Delete(id)) => write!(f, "delete-query {id}"),
-            // Tokens are secrets, so only their names are shown.
+            // Token IDs are secrets, so only the names are shown.
             Self::Acl(acl::Command::Set(token)) => write!(f, "set-token name={:?} {}", token.name, token.kind),
             Self::Acl(acl::Command::Provide(token)) => write!(f, "provide-token name={:?} {}", token.name, token.kind),
             Self::Acl(acl::Command::Clone { .. }) => f.write_str("clone-token"),

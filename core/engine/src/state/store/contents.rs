@@ -1,4 +1,5 @@
-//! All that a store holds as plain values, for programs that keep it in another form, such as archives of Consul.
+//! The contents of a store as plain values, for conversion to and from other formats such as Consul's snapshot
+//! archives.
 
 use super::catalog::{Catalog, Name};
 use super::prepared::Queries;
@@ -15,43 +16,43 @@ use crate::id::Index;
 use crate::peers::layout;
 use crate::protocol::Protocol;
 
-/// The reason why values are not the contents of a store.
+/// The reason why a `Contents` value cannot be converted to a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Inconsistent(&'static str);
 
-/// What clients see of a store, each list in any order.
+/// All data in a store that is visible to clients. The lists may be in any order.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Contents {
     /// The index of the last change. No other index may be larger.
     pub index: Index,
-    /// Nodes of the catalog.
+    /// The nodes of the catalog.
     pub nodes: Vec<Node>,
-    /// Services on these nodes.
+    /// The services on the nodes in `nodes`.
     pub services: Vec<Service>,
-    /// Checks of these nodes and services.
+    /// The checks of the nodes and services.
     pub checks: Vec<Check>,
-    /// Coordinates of these nodes.
+    /// The network coordinates of the nodes.
     pub coordinates: Vec<NodeCoordinate>,
     /// Sessions.
     pub sessions: Vec<Session>,
-    /// Keys with their values, some of them locked by these sessions.
+    /// The keys and their values. A lock holder must be in `sessions`.
     pub entries: Vec<Entry>,
     /// Prepared queries.
     pub queries: Vec<Query>,
     /// Tokens.
     pub tokens: Vec<Token>,
-    /// Policies of these tokens. The built-in one may be missing.
+    /// The ACL policies. The built-in policy may be omitted.
     pub policies: Vec<Policy>,
-    /// Roles of these tokens.
+    /// The ACL roles.
     pub roles: Vec<Role>,
-    /// The index at which access control was bootstrapped; 0 if the tokens are to tell.
+    /// The index at which access control was bootstrapped, or 0 to derive it from the tokens.
     pub reset_index: Index,
-    /// The settings of autopilot.
+    /// The autopilot settings.
     pub autopilot: Autopilot,
     /// Auth methods.
     pub auth_methods: Vec<AuthMethod>,
-    /// Binding rules of these auth methods.
+    /// The binding rules of the auth methods.
     pub binding_rules: Vec<BindingRule>,
 }
 
@@ -59,7 +60,7 @@ impl Contents {
     /// Returns a store with these contents.
     ///
     /// # Errors
-    /// Fails if something refers to what is not there, is there twice, or has an index that cannot be.
+    /// Fails if the contents have a dangling reference, a duplicate or an invalid index.
     pub fn into_store(self) -> Result<Store, Inconsistent> {
         self.try_into_store().map_err(Inconsistent)
     }
@@ -138,7 +139,7 @@ impl Contents {
 }
 
 impl Store {
-    /// Returns all that clients see of the store.
+    /// Returns all data in the store that is visible to clients.
     #[must_use]
     pub fn contents(&self) -> Contents {
         let Self { catalog, sessions, kv, queries, tokens, autopilot, .. } = self;
@@ -177,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn contents_are_those_of_the_store_that_they_make() {
+    fn contents_round_trip_through_a_store() {
         let mut store = Store::default();
         let node = Node { name: "b".into(), address: "10.0.0.1".into(), ..Node::default() };
         let service = Service { id: "web".into(), name: "web".into(), port: 80, ..Service::default() };
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused() {
+    fn inconsistent_contents_are_rejected() {
         let twice = Contents { index: Index(9), entries: vec![entry("a", 1), entry("a", 2)], ..Contents::default() };
         assert_eq!(twice.into_store().unwrap_err().to_string(), "a key appears twice");
         let late = Contents { index: Index(1), entries: vec![entry("a", 2)], ..Contents::default() };

@@ -1,11 +1,12 @@
-//! Expiring keys: their deadlines, and the replicated clock that the deadlines refer to.
+//! Key expiry. This module holds the deadlines of keys, and the replicated clock on which those deadlines are measured.
 //!
 //! The *expiry clock* is part of the store. Only [`Stamp`]s in the log advance it, and it never runs faster than real time (see
 //! `agent/leadership/key_expiry.rs`). A deadline therefore needs no wall clock, and means the same on every server.
 //!
-//! A TTL belongs to the last write of its key: every put and every deletion clears it. The TTL of a key that was deleted by the end
-//! of a session, or as part of a very large tree, stays in the table until its deadline. Such a row has no effect, because a put that
-//! creates the key again clears it.
+//! A TTL belongs to the last write of its key, so every put and every deletion clears the TTL. There are two
+//! exceptions: a key that is deleted because its session ends, and a key that is deleted as part of a very large tree.
+//! The TTL of such a key stays in the table until the deadline. This leftover TTL has no effect, because a put that
+//! recreates the key clears the TTL.
 
 use std::fmt;
 
@@ -19,20 +20,21 @@ use crate::api::kv::{Key, Lifetime};
 use crate::id::Index;
 use crate::time::Duration;
 
-/// The maximum number of TTLs that the deletion of a tree clears. The limit bounds the time for applying the deletion.
+/// The maximum number of TTLs that one tree deletion clears. The limit bounds the time needed to apply the deletion.
 const CLEARED_WITH_TREE: usize = 4096;
 
 /// A leader's reading of the expiry clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Stamp {
-    /// The reading.
+    /// The time on the expiry clock.
     pub clock: Duration,
-    /// [`Store::restored_at`] at the time of the reading. A restore replaces the clock, so older readings are ignored.
+    /// The value of [`Store::restored_at`] when the clock was read. A restore replaces the clock, so readings from
+    /// before a restore are ignored.
     pub restored_at: Index,
 }
 
-/// A change that concerns expiring keys.
+/// A command that affects expiring keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Command {
@@ -42,7 +44,8 @@ pub enum Command {
         put: kv::Command,
         /// The TTL.
         lifetime: Lifetime,
-        /// The start of the TTL. `None` if the leader's clock is not running yet; the TTL then starts at the store's clock.
+        /// The clock reading at which the TTL starts, or `None` if the leader's clock is not running yet. Without a
+        /// reading, the TTL starts at the current time of the store's clock.
         stamp: Option<Stamp>,
     },
     /// Advances the expiry clock, and deletes the keys whose deadline has passed, earliest first.
@@ -67,7 +70,7 @@ impl fmt::Display for Command {
 /// The TTL of one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Expiry {
-    /// The time on the expiry clock from which the key may be deleted.
+    /// The time on the expiry clock at which the key expires.
     pub(super) deadline: Duration,
     pub(super) lifetime: Lifetime,
 }
@@ -75,7 +78,7 @@ pub(super) struct Expiry {
 /// The state of the expiry clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Clock {
-    /// The highest reading in the log.
+    /// The highest clock reading in the log.
     pub(crate) time: Duration,
     /// The index of the last [`Command`], or 0 if there was none.
     pub(crate) changed: Index,
@@ -90,7 +93,7 @@ pub(super) struct Expiries {
 }
 
 impl Expiries {
-    /// Returns the TTL of a key that exists.
+    /// Returns the TTL of a key. The key must exist.
     pub(super) fn lifetime(&self, key: &[u8]) -> Option<Lifetime> {
         self.by_key.get(key).map(|expiry| expiry.lifetime)
     }
@@ -100,7 +103,7 @@ impl Expiries {
         after(&self.by_key, key)
     }
 
-    /// Adds the TTL of a key that has none. The key is copied, because it may be part of a much larger buffer.
+    /// Adds a TTL to a key that has none. The key is copied, because it may be a slice of a much larger buffer.
     pub(super) fn insert(&mut self, key: &[u8], expiry: Expiry) {
         let key = Key::copy_from_slice(key);
         self.by_deadline.insert((expiry.deadline, key.clone()));
@@ -115,7 +118,7 @@ impl Expiries {
         }
     }
 
-    /// Clears the TTLs of the keys of a deleted tree, up to [`CLEARED_WITH_TREE`].
+    /// Clears the TTLs of the keys in a deleted tree. Clears at most [`CLEARED_WITH_TREE`] TTLs.
     pub(super) fn clear_tree(&mut self, prefix: &[u8]) {
         let keys: Vec<Key> = under(&self.by_key, prefix).take(CLEARED_WITH_TREE).map(|(key, _)| key.clone()).collect();
         keys.iter().for_each(|key| self.remove(key));
@@ -137,7 +140,7 @@ impl Expiries {
 }
 
 impl Store {
-    /// Applies a command at the visible `index`.
+    /// Applies an expiry command. `index` is the visible index of the command's log entry.
     pub(super) fn apply_expiry(&mut self, index: Index, command: Command) -> Applied {
         match command {
             Command::Put { put, lifetime, stamp } => {

@@ -1,3 +1,5 @@
+//! Tests of key expiry: deadlines, replacement of TTLs, and restores.
+
 use bytes::Bytes;
 use uuid::Uuid;
 

@@ -1,4 +1,4 @@
-//! The table of keys: entries, their locks, and tombstones.
+//! The key-value table: entries, their locks, and tombstones.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,8 +22,8 @@ use crate::api::session::Session;
 use crate::api::{Error, Read, Response};
 use crate::id::{Index, SessionId};
 
-/// A change of the key-value store: a validated write of [`api::kv::Request`](crate::api::kv::Request) with its session
-/// parsed.
+/// A change to the key-value store. Each command comes from a write in [`api::kv::Request`](crate::api::kv::Request),
+/// after the write was validated and its session ID was parsed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Writes one key.
@@ -32,21 +32,21 @@ pub enum Command {
         key: Key,
         /// The value.
         value: Bytes,
-        /// An opaque number from the client, which replaces the old one.
+        /// An opaque number from the client, which replaces the key's previous flags.
         flags: u64,
         /// The condition of the put, and its effect on the lock.
         mode: Mode,
     },
-    /// Deletes one key; a missing one counts as deleted.
+    /// Deletes one key. Deleting a missing key succeeds.
     Delete {
         /// The key.
         key: Key,
-        /// The modify index that the key must have.
+        /// The check-and-set index, which must match the key's modify index.
         cas: Option<Index>,
     },
     /// Deletes all keys with a prefix.
     DeleteTree {
-        /// A string prefix; empty for all keys.
+        /// A string prefix. The empty prefix matches all keys.
         prefix: Key,
     },
 }
@@ -54,60 +54,61 @@ pub enum Command {
 /// The condition of a put, and its effect on the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
-    /// No condition. The holder of the lock keeps it: locks are advisory.
+    /// Writes unconditionally. Locks are advisory, so the current holder keeps the lock.
     Set,
-    /// The key must have this modify index, 0 meaning that it must not exist; then as [`Mode::Set`].
+    /// Writes like [`Mode::Set`] if the key has this modify index. Index 0 requires that the key does not exist.
     Cas(Index),
-    /// The session must exist, no other may hold the lock, and no lock delay of the key may have begun after
-    /// `judged_at`, the visible index up to which the proposer knew of delays. Then the session holds the lock.
+    /// Acquires the lock. The session must exist, and no other session may hold the lock. The put also fails if the key
+    /// has a lock delay that began after `judged_at`.
     Lock {
         /// The session that acquires the lock.
         session: SessionId,
-        /// The visible index up to which the proposer knew of lock delays.
+        /// The visible index at which the leader checked for lock delays before it proposed the command.
         judged_at: Index,
     },
-    /// The session must hold the lock; then nobody does.
+    /// Releases the lock, which this session must hold.
     Unlock(SessionId),
 }
 
-/// The reason why a write did not take place.
+/// The reason why a write was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// The key has another modify index.
+    /// The key's modify index does not match the `cas` index.
     Stale,
-    /// The session that acquires the lock does not exist.
+    /// The session that tries to acquire the lock does not exist.
     NoSession(SessionId),
     /// Another session holds the lock.
     Held,
     /// The key has a lock delay.
     Delayed,
-    /// The session that releases the lock does not hold it.
+    /// The session that tries to release the lock does not hold it.
     NotHeld,
 }
 
-/// How changes of many keys are written.
+/// The settings for sweeping. Sweeping writes a large change to the rows in small steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sweeping {
-    /// The number of keys from which on a change is written step by step.
+    /// The minimum number of keys in a large change. Large changes are written incrementally.
     pub large_change: usize,
-    /// The number of rows that are written or cleared away in one step.
+    /// The number of rows that are written or removed in one step.
     pub rows: usize,
 }
 
 impl Default for Sweeping {
-    /// All at once, for a table that nobody sweeps.
+    /// Returns settings with which every change is written immediately. They suit a table that is never swept.
     fn default() -> Self {
         Self { large_change: usize::MAX, rows: usize::MAX }
     }
 }
 
-/// The table of keys. Invariants:
+/// The key-value table. Invariants:
 ///
-/// - for each entry, `1 <= create_index <= modify_index <= changed`;
-/// - no key has both an entry and a tombstone;
-/// - `locks` knows the holder of every entry that has one.
+/// - For each entry, `1 <= create_index <= modify_index <= changed`.
+/// - No key has both an entry and a tombstone.
+/// - `locks` records the holder of every locked entry.
 ///
-/// All of this holds for the entries as everybody sees them: `rows` may be older, and `backlog` knows what has become of them.
+/// The invariants apply to the entries as readers see them. Readers see `rows` combined with the pending changes in
+/// `backlog`.
 #[derive(Clone, Default)]
 pub(super) struct Table {
     rows: Rows,
@@ -115,12 +116,12 @@ pub(super) struct Table {
     tombstones: Tombstones,
     locks: Locks,
     pub(super) expiries: Expiries,
-    /// The index of the last change of any key.
+    /// The index of the last change to any key.
     changed: Index,
     sweeping: Sweeping,
 }
 
-/// Tables are equal if everybody sees the same in them, however far they are swept.
+/// Two tables are equal if readers see the same data in both, regardless of how far they have been swept.
 impl PartialEq for Table {
     fn eq(&self, other: &Self) -> bool {
         let [one, other] = [self, other].map(|table| {
@@ -139,7 +140,7 @@ impl PartialEq for Table {
 impl Eq for Table {}
 
 impl Table {
-    /// Applies a command on its own.
+    /// Applies a command that is not part of a transaction.
     pub(super) fn apply(&mut self, index: Index, command: Command, sessions: &Sessions) -> Applied {
         let mut changes = Vec::new();
         let response = match self.write(index, command, sessions, &mut changes) {
@@ -150,7 +151,7 @@ impl Table {
         Applied { response, touched: changes }
     }
 
-    /// Applies a command, alone or as one of several at the same index, and adds its changes to `changes`.
+    /// Applies a command, and adds its changes to `changes`. Several commands may be applied at the same index.
     pub(super) fn write(
         &mut self,
         index: Index,
@@ -182,35 +183,37 @@ impl Table {
 
     /// Returns the entry of a key.
     pub(super) fn entry(&self, key: &[u8]) -> Option<Row<'_>> {
-        self.seen(self.rows.get(key)?).ok()
+        self.visible(self.rows.get(key)?).ok()
     }
 
-    /// Returns whether a read of what begins with `prefix` goes through at least so many rows, be they deleted or not.
+    /// Returns whether at least `count` rows have `prefix`, including rows whose deletion is pending.
     pub(super) fn has_rows(&self, prefix: &[u8], count: usize) -> bool {
         self.rows.has(prefix, count)
     }
 
     /// Returns all entries whose keys begin with `prefix`, in byte order.
     pub(super) fn entries_under<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = Row<'a>> {
-        self.rows.under(prefix).filter_map(|row| self.seen(row).ok())
+        self.rows.under(prefix).filter_map(|row| self.visible(row).ok())
     }
 
-    /// Returns the keys between two bounds that have a row, each with its entry or the index of its pending deletion.
+    /// Returns the rows between two bounds, each with its key. If a row's deletion is pending, the item is `Err` with
+    /// the index of the deletion.
     pub(super) fn rows_between<'a>(
         &'a self,
         from: Bound<&[u8]>,
         to: Bound<&[u8]>,
     ) -> impl Iterator<Item = (&'a [u8], Result<Row<'a>, Index>)> + use<'a> {
-        self.rows.between(from, to).map(|row| (row.key, self.seen(row)))
+        self.rows.between(from, to).map(|row| (row.key, self.visible(row)))
     }
 
-    /// Returns the tombstones of the deletions that are settled.
+    /// Returns the tombstones. Deletions that are still pending have no tombstone yet.
     pub(super) const fn tombstones(&self) -> &Tombstones {
         &self.tombstones
     }
 
-    /// Returns a row as everybody sees it, or when it was deleted.
-    fn seen<'a>(&self, row: Row<'a>) -> Result<Row<'a>, Index> {
+    /// Returns a row with its pending change applied. If the row's deletion is pending, returns `Err` with the index of
+    /// the deletion.
+    fn visible<'a>(&self, row: Row<'a>) -> Result<Row<'a>, Index> {
         match self.backlog.pending(&row) {
             PendingChange { deleted: Some(index), .. } => Err(index),
             PendingChange { released: Some(index), .. } => Ok(row.released(index)),
@@ -220,7 +223,7 @@ impl Table {
 
     /// Returns one key as a list of at most one entry.
     pub(super) fn get(&self, key: &[u8]) -> (Index, Response) {
-        match self.rows.get(key).map(|row| self.seen(row)) {
+        match self.rows.get(key).map(|row| self.visible(row)) {
             None => (self.tombstones.of(key), Response::KvEntries(Read::new(Vec::new()))),
             Some(Err(deleted)) => (deleted.max(self.tombstones.floor()), Response::KvEntries(Read::new(Vec::new()))),
             Some(Ok(row)) => (row.modify_index, Response::KvEntries(Read::new(vec![Arc::new(row.entry())]))),
@@ -234,12 +237,12 @@ impl Table {
         (latest, Response::KvEntries(Read::new(found)))
     }
 
-    /// Visits all entries whose keys begin with `prefix`, in byte order. Returns the last index at which one of them changed, or
-    /// may have been deleted.
+    /// Visits all entries whose keys begin with `prefix`, in byte order. Returns the last index at which such a key was
+    /// changed, or may have been deleted.
     fn visit_under<'a>(&'a self, prefix: &'a [u8], mut visit: impl FnMut(Row<'a>)) -> Index {
         let mut latest = Index(0);
         for row in self.rows.under(prefix) {
-            match self.seen(row) {
+            match self.visible(row) {
                 Err(deleted) => latest = latest.max(deleted),
                 Ok(entry) => {
                     latest = latest.max(entry.modify_index);
@@ -250,11 +253,12 @@ impl Table {
         self.tombstones.latest_under(prefix, latest)
     }
 
-    /// Returns the keys that begin with `prefix`, each truncated behind the first `separator` after it.
+    /// Returns the keys that begin with `prefix`. Each key is truncated after the first `separator` that follows the
+    /// prefix.
     ///
-    /// Folded keys are still visited: the index of the list is that of its latest write, as in Consul, wherever in a
-    /// folded subtree that was. That allocates nothing, and needs no search for the separator, as all keys that begin
-    /// with a folded one are adjacent.
+    /// The scan still visits the keys inside a folder, because the listing's index must reflect the latest write to any
+    /// key under the prefix, as in Consul. All keys in a folder are adjacent, so visiting them needs no allocation and
+    /// no search for the separator.
     pub(super) fn keys(&self, prefix: &[u8], separator: &[u8]) -> (Index, Response) {
         let (mut all, mut lengths, mut folded) = (Vec::new(), Vec::new(), None);
         let latest = self.visit_under(prefix, |row| {
@@ -272,22 +276,22 @@ impl Table {
         (latest, Response::KvKeys(Read::new(lengths.into_iter().map(|length| all.split_to(length)).collect())))
     }
 
-    /// Returns the entries after this key; without one, all entries. Finds the first in O(log n).
+    /// Returns the entries after `key`, or all entries if `key` is `None`. Seeking takes O(log n).
     pub(super) fn entries_after(&self, key: Option<&Key>) -> impl Iterator<Item = Row<'_>> {
-        self.rows.after(key.map(|key| &**key)).filter_map(|row| self.seen(row).ok())
+        self.rows.after(key.map(|key| &**key)).filter_map(|row| self.visible(row).ok())
     }
 
-    /// Returns the last index at which a key with `prefix` may have been deleted, or `known` if that is higher.
+    /// Returns the last index at which a key with `prefix` may have been deleted. The result is at least `known`.
     pub(super) fn latest_deletion(&self, prefix: &[u8], known: Index) -> Index {
         self.tombstones.latest_under(prefix, known.max(self.backlog.latest_under(prefix)))
     }
 
-    /// Returns an empty table with the totals of an image, whose rows follow.
+    /// Creates an empty table with the indexes from an image's header. The rows are loaded afterwards.
     pub(super) fn with_totals(changed: Index, floor: Index) -> Self {
         Self { tombstones: Tombstones::above(floor), changed, ..Self::default() }
     }
 
-    /// Adds an entry from an image, if it is consistent with the rest.
+    /// Adds an entry from an image. Fails if the entry is inconsistent with the loaded data.
     pub(super) fn load(&mut self, entry: Fields<'_>, sessions: &Sessions) -> Result<(), &'static str> {
         let Fields { create_index, modify_index, session, .. } = entry;
         if create_index == Index(0) || create_index > modify_index || modify_index > self.changed {
@@ -303,7 +307,8 @@ impl Table {
         Ok(())
     }
 
-    /// Adds a tombstone from an image, if it is consistent with the rest. All entries must be loaded before.
+    /// Adds a tombstone from an image. Fails if the tombstone is inconsistent with the entries, which must be loaded
+    /// first.
     pub(super) fn load_tombstone(&mut self, key: Key, index: Index) -> Result<(), &'static str> {
         if self.rows.get(&key).is_some() {
             return Err("a key exists and also has a tombstone");
@@ -315,7 +320,8 @@ impl Table {
         Ok(())
     }
 
-    /// Adds a lock delay from an image, if it is consistent with the rest. All entries must be loaded before.
+    /// Adds a lock delay from an image. Fails if the delay is inconsistent with the entries, which must be loaded
+    /// first.
     pub(super) fn load_delay(&mut self, key: Key, delay: Delay) -> Result<(), &'static str> {
         if self.entry(&key).is_some_and(|entry| entry.session.is_some()) {
             return Err("a key is locked and also has a lock delay");
@@ -324,14 +330,15 @@ impl Table {
         Ok(())
     }
 
-    /// Returns the table after a restoration at `index`, which changes every key. No index from before is ever reported
-    /// again, so no tombstone from before needs to be kept.
+    /// Returns the table after a restore at `index`. A restore counts as a change to every key. All tombstones are
+    /// dropped, because queries never again report an index below `index`.
     pub(super) fn restored(self, index: Index) -> Self {
         Self { tombstones: Tombstones::default(), locks: self.locks.restored(index), changed: index, ..self }
     }
 
-    /// Starts lock delays after a restore at `index`, for the keys that were held or delayed in the `former` table and are free now.
-    /// Their holders may still be working. `sessions` are those of the former state.
+    /// Starts lock delays after a restore at `index`, because former lock holders may still be working. A key gets a
+    /// delay if it is now unlocked, but had a lock or a lock delay in the `former` table. `sessions` are the sessions
+    /// from before the restore.
     pub(super) fn inherit_delays<'a>(
         &mut self,
         index: Index,
@@ -341,7 +348,7 @@ impl Table {
         let delayed = former.delays_after(None).map(|(key, delay)| (key, Delay { since: index, ..delay }));
         let held = sessions.filter_map(|session| Some((session.id, Delay::after(index, session)?)));
         let held = held.flat_map(|(id, delay)| former.locks.held_by(id).map(move |key| (key, delay)));
-        // Servers settle deletions at different times, and must all get the same result.
+        // Servers settle deletions at different times but must all get the same result.
         let exists = |key: &Key| former.rows.get(key).is_some_and(|row| former.backlog.pending(&row).deleted.is_none());
         for (key, delay) in delayed.chain(held.filter(|(key, _)| exists(key))) {
             let is_free = self.rows.get(key).is_none_or(|row| row.session.is_none());
@@ -351,8 +358,8 @@ impl Table {
         }
     }
 
-    /// Releases or deletes the keys of sessions that have ended, and starts their lock delays: at once, or step by step if there are
-    /// many. Returns the changes.
+    /// Releases or deletes the keys of ended sessions, starts their lock delays, and returns the changes. If there are
+    /// many keys, the rows are written incrementally.
     pub(super) fn end_sessions(&mut self, index: Index, sessions: Vec<Arc<Session>>) -> Vec<StoreChange> {
         let (mut sets, mut count) = (Vec::new(), 0);
         for session in sessions {
@@ -377,7 +384,7 @@ impl Table {
         changes
     }
 
-    /// Writes to the row of a key what has become of it, and returns that. Nobody sees a difference.
+    /// Settles a row: writes the key's pending change to the row, and returns that change. Readers see no difference.
     fn settle(&mut self, key: &Key) -> PendingChange {
         if self.backlog.is_empty() {
             return PendingChange::default();
@@ -403,33 +410,38 @@ impl Table {
         pending.delay.or_else(|| self.locks.delay_of(key))
     }
 
-    /// Returns the keys with a lock delay that come after this one; without one, all of them.
+    /// Returns the lock delays of the keys after `key`, or of all keys if `key` is `None`.
     pub(super) fn delays_after(&self, key: Option<&Key>) -> impl Iterator<Item = (&Key, Delay)> {
         merge(self.locks.delays_after(key), self.unsettled_after(key).filter_map(|row| self.backlog.delayed(&row)))
     }
 
-    /// Returns the lock delays that began after this index, each at least once.
+    /// Returns the lock delays that began after `index`. The result may contain duplicates.
     pub(super) fn delays_since(&self, index: Index) -> impl Iterator<Item = Delay> {
         self.locks.delays_since(index).chain(self.backlog.delays_since(index))
     }
 
-    /// Returns whether a key has this lock delay.
+    /// Returns whether any key has a lock delay.
+    pub(super) fn has_delays(&self) -> bool {
+        self.locks.has_delays() || self.backlog.has_delays()
+    }
+
+    /// Returns whether any key has this lock delay.
     pub(super) fn has_delay(&self, delay: Delay) -> bool {
         self.locks.keys_with(delay).next().is_some() || self.backlog.has_delay(delay)
     }
 
-    /// Returns the keys with this lock delay whose rows are settled.
+    /// Returns the keys that have this lock delay. Omits keys whose rows have a pending change.
     pub(super) fn keys_with(&self, delay: Delay) -> impl Iterator<Item = &Key> {
         self.locks.keys_with(delay)
     }
 
-    /// Removes the lock delay of a key, if it began at this index.
+    /// Removes the lock delay of a key, if the delay began at the index `since`.
     pub(super) fn end_delay(&mut self, key: &Key, since: Index) {
         self.settle(key);
         self.locks.end_delay(key, since);
     }
 
-    /// Returns the rows after this key that may be unsettled; without one, all of them.
+    /// Returns the rows that may have a pending change. Starts after `key`, if given.
     fn unsettled_after(&self, key: Option<&Key>) -> impl Iterator<Item = Row<'_>> {
         (!self.backlog.is_empty()).then(|| self.rows.after(key.map(|key| &**key))).into_iter().flatten()
     }
@@ -439,14 +451,14 @@ impl Table {
         self.tombstones.expire(up_to, self.backlog.last_deletion(up_to));
     }
 
-    /// Writes some of what is unsettled, and removes some of the tombstones that nobody sees any more. Returns whether there is more.
-    /// Changes of many keys are written as `sweeping` says from now on.
+    /// Removes some reaped tombstones and settles some rows. Returns whether work remains. The table also keeps the
+    /// `sweeping` settings for later large changes.
     pub(super) fn sweep(&mut self, sweeping: Sweeping) -> bool {
-        const AT_ONCE: usize = 1024;
+        const BATCH_ROWS: usize = 1024;
         self.sweeping = sweeping;
         let mut left = sweeping.rows - self.tombstones.sweep(sweeping.rows);
         while left > 0
-            && let Some((looked_at, keys)) = self.backlog.next_keys(&self.rows, left.min(AT_ONCE))
+            && let Some((looked_at, keys)) = self.backlog.next_keys(&self.rows, left.min(BATCH_ROWS))
         {
             left -= looked_at;
             for key in keys {
@@ -456,26 +468,31 @@ impl Table {
         !self.backlog.is_empty() || !self.tombstones.is_swept()
     }
 
-    /// Returns the highest index of a reaped tombstone; 0 if there was none.
+    /// Returns the highest index of a reaped tombstone, or 0 if none was reaped.
     pub(super) fn floor(&self) -> Index {
         self.tombstones.floor()
     }
 
-    /// Returns the deleted keys after this one, by key, with their tombstones' indexes; without one, all of them.
+    /// Returns the deleted keys and their deletion indexes, in key order. Starts after `key`, if given.
     pub(super) fn tombstones_after(&self, key: Option<&Key>) -> impl Iterator<Item = (&[u8], Index)> {
-        let buried = self.tombstones.after(key).map(|(key, index)| (&**key, *index));
+        let settled = self.tombstones.after(key).map(|(key, index)| (&**key, *index));
         let unsettled =
             self.unsettled_after(key).filter_map(|row| Some((row.key, self.backlog.pending(&row).deleted?)));
-        merge(buried, unsettled.filter(|(_, index)| *index > self.floor()))
+        merge(settled, unsettled.filter(|(_, index)| *index > self.floor()))
     }
 
-    /// Returns the number of tombstones, and the indexes of the oldest and the newest.
+    /// Returns the number of tombstones and the indexes of the oldest and newest tombstone.
     pub(super) fn tombstone_range(&self) -> (usize, Option<Index>, Option<Index>) {
         let unsettled = || self.backlog.deleted_after(self.floor());
         let count = unsettled().map(|(_, count)| count).sum::<usize>();
-        let (first, last) = (unsettled().next(), unsettled().next_back());
+        let first = unsettled().next();
         let oldest = [self.tombstones.oldest(), first.map(|(index, _)| index)].into_iter().flatten().min();
-        (self.tombstones.len() + count, oldest, self.tombstones.newest().max(last.map(|(index, _)| index)))
+        (self.tombstones.len() + count, oldest, self.newest_tombstone())
+    }
+
+    /// Returns the index of the newest deletion that has not been reaped.
+    pub(super) fn newest_tombstone(&self) -> Option<Index> {
+        self.tombstones.newest().max(self.backlog.newest_deletion().filter(|index| *index > self.floor()))
     }
 
     /// Returns the number of keys.
@@ -483,7 +500,7 @@ impl Table {
         self.rows.len() - self.backlog.deleted_after(Index(0)).map(|(_, count)| count).sum::<usize>()
     }
 
-    /// Returns the index of the last change of any key; 0 if there was none.
+    /// Returns the index of the last change to any key, or 0 if there was none.
     pub(super) fn changed(&self) -> Index {
         self.changed
     }
@@ -530,37 +547,44 @@ impl Table {
         Ok(())
     }
 
-    /// Deletes all keys with a prefix: at once, or step by step if there are many.
+    /// Deletes all keys with a prefix. If there are many keys, the rows are removed incrementally.
     fn delete_tree(&mut self, index: Index, prefix: &Key, changes: &mut Vec<StoreChange>) {
         let few: Vec<Key> =
             self.entries_under(prefix).take(self.sweeping.large_change).map(|row| row.owned_key()).collect();
         if few.len() < self.sweeping.large_change {
             return few.iter().for_each(|key| self.remove(index, key, changes));
         }
-        // What the same transaction has written is removed at once in any case.
+        // Rows written by the same transaction are always removed immediately.
         let (mut written, mut keys, mut held) = (Vec::new(), 0, BTreeMap::new());
-        // Most neighbours have the same holder.
+        // Adjacent keys usually have the same holder, so count them in runs.
         let mut last: (Option<SessionId>, usize) = (None, 0);
         let mut count_held = |(holder, count)| {
             if let Some(holder) = holder {
                 *held.entry(holder).or_insert(0) += count;
             }
         };
-        for row in self.rows.under(prefix) {
-            let pending = self.backlog.pending(&row);
-            if pending.deleted.is_some() {
-                continue;
-            }
-            if row.modify_index == index {
-                written.push(row.owned_key());
-                continue;
-            }
+        let mut count = |holder: Option<SessionId>| {
             keys += 1;
-            let holder = row.session.filter(|_| pending.released.is_none());
             if holder != last.0 {
                 count_held(std::mem::replace(&mut last, (holder, 0)));
             }
             last.1 += 1;
+        };
+        if self.changed < index && !self.backlog.may_concern(prefix) {
+            // No row is unsettled or was written at this index, so the rows need not be read.
+            self.rows.holders_under(prefix).for_each(count);
+        } else {
+            for row in self.rows.under(prefix) {
+                let pending = self.backlog.pending(&row);
+                if pending.deleted.is_some() {
+                    continue;
+                }
+                if row.modify_index == index {
+                    written.push(row.owned_key());
+                    continue;
+                }
+                count(row.session.filter(|_| pending.released.is_none()));
+            }
         }
         count_held(last);
         written.iter().for_each(|key| self.remove(index, key, changes));
@@ -580,7 +604,7 @@ impl Table {
     }
 }
 
-/// Returns what the keys in all of the sets begin with.
+/// Returns the longest common prefix of all keys in the sets.
 fn common_prefix(sets: &[OrdSet<Key>]) -> Key {
     let first = sets.iter().filter_map(OrdSet::get_min).min().cloned().unwrap_or_default();
     let last = sets.iter().filter_map(OrdSet::get_max).max().cloned().unwrap_or_default();
@@ -588,7 +612,8 @@ fn common_prefix(sets: &[OrdSet<Key>]) -> Key {
     first.slice(..common)
 }
 
-/// Returns the lock index and the holder after a put, or the reason why it must not take place.
+/// Computes the effect of a put on the key's lock. Returns the new lock index and holder, or the reason why the put is
+/// rejected.
 fn lock_after(
     mode: Mode,
     existing: Option<&Fields<'_>>,
@@ -596,10 +621,10 @@ fn lock_after(
 ) -> Result<(u64, Option<SessionId>), Refusal> {
     let holder = existing.and_then(|entry| entry.session);
     let lock_index = existing.map_or(0, |entry| entry.lock_index);
-    // No entry has modify index 0, so `cas=0` holds for missing keys alone.
+    // No entry has modify index 0, so `cas=0` matches only missing keys.
     let modify_index = existing.map_or(Index(0), |entry| entry.modify_index);
     match mode {
-        // Consul writes the entry that the client sent, whose lock index is 0, and keeps the holder.
+        // Consul keeps the holder, but overwrites the rest with the client's entry, whose lock index is 0.
         Mode::Set => Ok((0, holder)),
         Mode::Cas(expected) if expected == modify_index => Ok((0, holder)),
         Mode::Cas(_) => Err(Refusal::Stale),
@@ -614,7 +639,7 @@ fn lock_after(
     }
 }
 
-/// Returns the first position of `needle` in `text`. An empty one is found nowhere.
+/// Returns the first position of `needle` in `text`. An empty needle never matches.
 pub(super) fn position(text: &[u8], needle: &[u8]) -> Option<usize> {
     match needle {
         [] => None,

@@ -1,4 +1,4 @@
-//! Locks, conditions and listings by hand. `core/engine/tests/store.rs` compares the rest with a model.
+//! Directed tests of locks, conditions and listings. `core/engine/tests/store.rs` checks the rest against a model.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -16,7 +16,7 @@ const A: SessionId = SessionId(Uuid::from_u128(0xa));
 const B: SessionId = SessionId(Uuid::from_u128(0xb));
 const GONE: SessionId = SessionId(Uuid::from_u128(0xdead));
 
-/// A store in which the sessions `A` and `B` exist, and whose next index is 11.
+/// Returns a store with the sessions `A` and `B`. Its next index is 11.
 fn store() -> Store {
     let mut store = Store::default();
     for id in [A, B] {
@@ -50,7 +50,7 @@ fn put(store: &mut Store, text: &str, value: &'static str, flags: u64, mode: Mod
 }
 
 #[test]
-fn large_tree_is_cleared_away_in_steps() {
+fn large_tree_is_deleted_incrementally() {
     const KEYS: usize = 5_000;
     let (mut store, sweeping) = (store(), Sweeping { large_change: 100, rows: 1_000 });
     store.sweep(sweeping);
@@ -103,12 +103,12 @@ fn locks_that_end_together_are_released_in_steps() {
     assert!(unsettled(&store) == 0 && steps >= KEYS / sweeping.rows - 1, "{steps} steps");
 }
 
-/// The answer to a read of one key.
+/// Reads one key.
 fn get(store: &Store, text: &str) -> QueryResult {
     store.read(&Request::Get { key: key(text), read: Default::default() }).expect("a get is a read")
 }
 
-/// An entry as a row: value, flags, create index, modify index, lock index, holder.
+/// Returns a key's value, flags, create index, modify index, lock index and holder.
 fn row(store: &Store, text: &str) -> Option<(String, u64, u64, u64, u64, Option<SessionId>)> {
     let Ok(Response::KvEntries(Read { value: entries, .. })) = get(store, text).reply else {
         panic!("a get answers with entries")
@@ -135,7 +135,7 @@ fn lock_survives_overwrite_until_release() {
     assert_eq!(row(&s, "l"), Some(("holder".into(), 0, 11, 11, 1, Some(A))));
     assert_eq!(put(&mut s, "l", "again", 4, lock(A)), Ok(true));
     assert_eq!(row(&s, "l"), Some(("again".into(), 4, 11, 12, 1, Some(A))));
-    // A plain write keeps the holder and resets the count; so does a check-and-set.
+    // A plain write and a check-and-set both keep the holder and reset the lock index.
     assert_eq!(put(&mut s, "l", "plain", 0, Mode::Set), Ok(true));
     assert_eq!(row(&s, "l"), Some(("plain".into(), 0, 11, 13, 0, Some(A))));
     assert_eq!(put(&mut s, "l", "no", 5, Mode::Cas(Index(0))), Ok(false));
@@ -160,7 +160,8 @@ fn lock_has_one_holder_and_counts_acquisitions() {
     assert_eq!(row(&s, "l"), Some(("a done".into(), 2, 11, 15, 1, None)));
     assert_eq!(put(&mut s, "l", "b", 0, lock(B)), Ok(true));
     assert_eq!(row(&s, "l"), Some(("b".into(), 0, 11, 16, 2, Some(B))));
-    // A session can hold several; a locked key can be deleted, and counts anew when it returns.
+    // A session can hold several locks. A locked key can be deleted, and its lock index restarts when the key is
+    // recreated.
     assert_eq!(put(&mut s, "other", "b", 0, lock(B)), Ok(true));
     assert_eq!(apply(&mut s, Command::Delete { key: key("l"), cas: None }), Ok(true));
     assert_eq!(put(&mut s, "l", "fresh", 0, lock(A)), Ok(true));
@@ -222,12 +223,12 @@ fn clone_is_independent() {
     assert_eq!(row(&s, "a"), Some(("new".into(), 0, 11, 12, 0, None)));
 }
 
-/// A change of a table, or housekeeping.
+/// A change to the table, or a housekeeping step.
 #[derive(Clone, Debug)]
 enum Step {
     Put(Key),
     Lock(Key, SessionId),
-    /// These sessions end together. Others may get their IDs.
+    /// Ends these sessions together. Their IDs may be reused.
     End(Vec<SessionId>, Behavior, Duration),
     EndDelay(Key, u64),
     Delete(Key),
@@ -252,7 +253,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// All that anybody can see of a table.
+/// Returns everything that a reader can observe in a table.
 fn seen(table: &Table) -> impl PartialEq + std::fmt::Debug {
     let prefixes = ["", "a", "b", "/", "ab", "a/", "b/a", "aaa"].map(str::as_bytes);
     let answers = prefixes.map(|key| (table.get(key), table.list(key), table.keys(key, b"/")));
@@ -266,14 +267,14 @@ fn seen(table: &Table) -> impl PartialEq + std::fmt::Debug {
 
 proptest! {
     #[test]
-    fn nobody_sees_what_large_changes_leave_to_be_written(large_change in 0..4usize, steps in vec((step(), any::<bool>()), 1..40)) {
+    fn deferred_writes_are_invisible_to_readers(large_change in 0..4usize, steps in vec((step(), any::<bool>()), 1..40)) {
         let sessions = store().sessions;
         let (mut now, mut later, mut index) = (Table::default(), Table::default(), Index(10));
         now.sweeping.large_change = usize::MAX;
         later.sweeping.large_change = large_change;
         let mut has_ended = false;
         for (step, is_next) in steps {
-            // The operations of a transaction have one index, and sessions end after them.
+            // The operations of a transaction share one index, and sessions end after those operations.
             index = if is_next || has_ended { index.next() } else { index };
             has_ended = matches!(step, Step::End(..));
             for table in [&mut now, &mut later] {

@@ -1,21 +1,24 @@
-//! Commands of the log.
+//! The binary encoding of log commands.
 //!
-//! A command stays in logs for long, and nothing around it tells its version. So one that needs more than the base stands behind [`LATER`],
-//! which is the number of no variant, and its version.
+//! Commands stay in logs for a long time, and the log does not record their version. A command that needs a newer
+//! protocol version than the base version therefore carries its own version. Such a command starts with the tag
+//! [`LATER`], followed by the version. No variant uses that tag.
 
 use super::{Command, acl, expiry, kv, prepared, txn, v1};
 use crate::peers::layout::{self, Invalid, Layout as _, Writer, Written, enums, structs};
 use crate::protocol::Protocol;
 
-/// What stands before a command that needs more than the base. Its version follows in one byte.
+/// The tag for commands that need a newer protocol version than the base version. The next byte holds the required
+/// version.
 const LATER: u8 = 14;
 
-/// Encodes a command in the oldest version that has a place for all of it. Returns that version, too.
+/// Encodes a command in the oldest protocol version that can represent it. Returns the bytes and that version.
 pub(crate) fn encode(command: &Command) -> (Vec<u8>, Protocol) {
     let mut out = Writer::new(Vec::with_capacity(128), Protocol::default());
     command.write(&mut out);
     let mut written = out.finish();
-    // This marks the log, so that release 0.2.0 refuses it. That release would put a version in force that it does not know.
+    // Tag the command so that release 0.2.0 rejects the log. That release would otherwise activate a version that it
+    // does not support.
     if let Command::Upgrade { to } = command
         && (Protocol::V10..=Protocol::NEWEST).contains(to)
     {
@@ -34,10 +37,10 @@ pub(crate) fn encode(command: &Command) -> (Vec<u8>, Protocol) {
     }
 }
 
-/// Decodes a command, if `knows` is not older than its version.
+/// Decodes a command. `knows` is the newest protocol version that is accepted.
 ///
 /// # Errors
-/// If the bytes are no command, or one of a later version.
+/// Fails if the bytes are not a valid command, or if the command has a newer version.
 pub(crate) fn decode(bytes: &[u8], knows: Protocol) -> Result<Command, Invalid> {
     match *bytes {
         [LATER, version, ref rest @ ..] => {
@@ -49,7 +52,7 @@ pub(crate) fn decode(bytes: &[u8], knows: Protocol) -> Result<Command, Invalid> 
     }
 }
 
-/// Returns the version of a command that was encoded before.
+/// Returns the protocol version of an encoded command.
 pub(crate) fn version_of(bytes: &[u8]) -> Protocol {
     match *bytes {
         [LATER, version, ..] => Protocol(version.into()),

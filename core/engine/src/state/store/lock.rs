@@ -1,14 +1,14 @@
 //! Locks on keys: which session holds which key, and which keys have a lock delay.
 //!
-//! A key that a session held when it ended cannot be locked for the session's *lock delay*: the former holder may not
-//! know yet that it has lost the lock, and gets time to stop (Chubby's lock-delay; Burrows, OSDI 2006, section 2.4).
-//! How long that is, is up to clocks, of which a store knows nothing. So it records the fact: this key, since this
-//! index, for this long. Each server measures the time from when it learned of the delay
-//! (`agent/leadership/lock_delays.rs`). The leader decides by its own measurement before it lets an attempt enter the
-//! log, and removes delays that are over.
+//! When a session ends, its keys cannot be locked again during the session's *lock delay*. The delay gives the former
+//! holder time to notice that it has lost the lock and to stop (Chubby's lock-delay; Burrows, OSDI 2006, section 2.4).
+//! The store has no clock, so it records only the key, the start index and the length of each delay. Each server starts
+//! a timer when it learns of the delay (`agent/leadership/lock_delays.rs`). The leader checks its own timer before it
+//! proposes a lock attempt. The leader also removes expired delays.
 //!
-//! The store checks what the leader could not know at that time: an attempt names the index up to which the leader knew
-//! of delays, and is refused if a delay of the key began later.
+//! The store itself checks only for delays that the leader could not have known about. Each lock attempt carries the
+//! index at which the leader checked for delays. The store rejects the attempt if the key's delay began after that
+//! index.
 
 use imbl::ordmap::Entry;
 use imbl::{OrdMap, OrdSet};
@@ -19,7 +19,7 @@ use crate::api::session::Session;
 use crate::id::{Index, SessionId};
 use crate::time::Duration;
 
-/// A lock delay: for a while, the key cannot be locked. All keys that a session held have the same.
+/// A period during which a key cannot be locked. All keys that one session held share the same delay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Delay {
     /// The visible index at which the holder's session ended.
@@ -29,19 +29,24 @@ pub struct Delay {
 }
 
 impl Delay {
-    /// Returns the lock delay of the keys that a session held when it ended; `None` if it wanted none.
+    /// Returns the lock delay for the keys of a session that ended at the index `ended`. Returns `None` if the
+    /// session's lock delay is zero.
     pub(super) fn after(ended: Index, session: &Session) -> Option<Self> {
         (!session.lock_delay.is_zero()).then_some(Self { since: ended, length: session.lock_delay })
     }
 
-    /// Returns what comes before all lock delays that begin after this index.
+    /// Returns the start of a range that covers all lock delays that began after `index`.
     pub(super) fn first_after(index: Index) -> Self {
         Self { since: index.next(), length: Duration::ZERO }
     }
 }
 
-/// The holders of locks, and the lock delays. Invariants: no set is empty; `held` agrees with the rows; `delayed` holds the
-/// same pairs as `delays`; no key is both held and delayed.
+/// The lock holders and lock delays. Invariants:
+///
+/// - No set is empty.
+/// - `held` agrees with the rows.
+/// - `delayed` holds the same pairs as `delays`.
+/// - No key is both held and delayed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Locks {
     held: OrdMap<SessionId, OrdSet<Key>>,
@@ -56,7 +61,7 @@ impl Locks {
             return;
         }
         if let Some(from) = from {
-            leave(&mut self.held, from, key);
+            remove_from_set(&mut self.held, from, key);
         }
         if let Some(to) = to {
             self.held.entry(to).or_default().insert(key.clone());
@@ -85,7 +90,7 @@ impl Locks {
         self.delays.get(key).copied()
     }
 
-    /// Removes the lock delay of a key, if it began at this index.
+    /// Removes the lock delay of a key, if the delay began at the index `since`.
     pub(super) fn end_delay(&mut self, key: &Key, since: Index) {
         if self.delay_of(key).is_some_and(|delay| delay.since == since) {
             self.clear_delay(key);
@@ -96,11 +101,11 @@ impl Locks {
     pub(super) fn clear_delay(&mut self, key: &Key) {
         if let Some(delay) = self.delay_of(key) {
             self.delays.remove(key);
-            leave(&mut self.delayed, delay, key);
+            remove_from_set(&mut self.delayed, delay, key);
         }
     }
 
-    /// Returns the keys with a lock delay that come after this one; without one, all of them. Finds the first in O(log n).
+    /// Returns the lock delays of the keys after `key`, or of all keys if `key` is `None`. Seeking takes O(log n).
     pub(super) fn delays_after(&self, key: Option<&Key>) -> impl Iterator<Item = (&Key, Delay)> {
         after(&self.delays, key).map(|(key, delay)| (key, *delay))
     }
@@ -110,12 +115,17 @@ impl Locks {
         self.delayed.range(Delay::first_after(index)..).map(|(delay, _)| *delay)
     }
 
+    /// Returns whether any key has a lock delay.
+    pub(super) fn has_delays(&self) -> bool {
+        !self.delayed.is_empty()
+    }
+
     /// Returns the keys with this lock delay.
     pub(super) fn keys_with(&self, delay: Delay) -> impl Iterator<Item = &Key> {
         self.delayed.get(&delay).into_iter().flatten()
     }
 
-    /// Returns the locks after a restoration at `index`. Lock delays start anew, as no leader has checked them yet.
+    /// Returns the locks after a restore at `index`. Lock delays restart, because no leader has timed them yet.
     pub(super) fn restored(self, index: Index) -> Self {
         let mut restored = Self { held: self.held, ..Self::default() };
         for (key, delay) in self.delays {
@@ -125,8 +135,8 @@ impl Locks {
     }
 }
 
-/// Removes a key from the set under `of`, and with the last one that set.
-fn leave<K: Ord + Clone>(sets: &mut OrdMap<K, OrdSet<Key>>, of: K, key: &Key) {
+/// Removes `key` from the set stored under `of`, and removes the set if it becomes empty.
+fn remove_from_set<K: Ord + Clone>(sets: &mut OrdMap<K, OrdSet<Key>>, of: K, key: &Key) {
     if let Entry::Occupied(mut keys) = sets.entry(of) {
         keys.get_mut().remove(key);
         if keys.get().is_empty() {

@@ -1,39 +1,43 @@
 //! The replicated state, which every server computes by applying the log.
 //!
-//! [`Store::apply`] is a total function of the state, an index and a command; it uses no clock and no randomness, so
-//! every server that applies the same log holds the same store. [`Store::read`] only reads.
+//! [`Store::apply`] is a total function of the state, an index and a command. It uses no clock and no randomness, so
+//! all servers that apply the same log hold the same store. [`Store::read`] never modifies the store.
 //!
-//! All tables are persistent maps: a clone costs a few reference counts and shares everything with the original, and a
-//! later change copies only the path to what it changes. So a published view, a snapshot and the second evaluation of a
-//! blocked query each use a clone and never wait for anyone.
+//! All tables are persistent maps. A clone shares all data with the original and only increments a few reference
+//! counts. A later change copies only the path to the changed row. Published views, snapshots and re-evaluations of
+//! blocked queries each use a clone, so they never wait for a lock.
 //!
 //! # Indexes
 //!
-//! Every change has the (visible) index of the log entry that made it. A [`QueryResult`] has two indexes: the one that is
-//! reported to the client, who returns it as `?index=` to wait for something newer, and the precise one, which decides
-//! whether a blocked query wakes. They differ only for empty results: there the client gets the index of the table's
-//! last change, which may be far ahead of anything that concerns its query. That is safe, as whatever changes the
-//! result later has a higher index still. Neither ever goes back for the same query, deletions included: see
-//! `tombstone.rs`.
+//! Every change carries the visible index (see below) of the log entry that made it. A [`QueryResult`] has two indexes.
+//! The *reported* index (`index`) goes to the client, which passes it back as `?index=` to wait for a newer result. The
+//! *precise* index (`changed`) decides whether a blocked query wakes.
 //!
-//! A client never gets an index below 1, as 0 means "do not wait". So a waiting client would miss a change at index 1;
-//! the log's first entry is a configuration and never a command.
+//! The two indexes differ only for empty results, where the client gets the index of the table's last change. That
+//! index may be far ahead of any change that affects the query. This is safe, because any later change to the result
+//! has an even higher index. Neither index ever decreases for the same query, even after a deletion (see
+//! `tombstone.rs`).
 //!
-//! # Restorations
+//! A client never gets an index below 1, because 0 means "do not wait". A client that waits at index 1 would miss a
+//! change made at index 1. However, no such change exists, because the first log entry is always a raft configuration
+//! and never a command.
 //!
-//! A restoration replaces all tables with an image, be it of this cluster or of another. The image's entries keep their
-//! indexes, which may be higher than any of this cluster; yet for clients, no index may go back. So the index that they
-//! see of a log entry, its *visible* index, is the log's plus a *shift*, which each restoration raises as far as it
-//! must: its own visible index is above every one in the image, and above every one that was seen before. From then on,
-//! both indexes of every answer are at least that one, so that all blocked queries wake.
+//! # Restores
 //!
-//! All create and modify indexes, conditions (`cas`) and tombstones have visible indexes; only [`Store::index`] and
-//! what is documented as the log's do not. A restoration drops the tombstones before it: no client gets an index below
-//! the restoration's any more.
+//! A restore replaces all tables with an image from this cluster or from another cluster. The image's entries keep
+//! their indexes, which may be higher than any index of this cluster. However, the indexes that clients see must never
+//! decrease. Clients therefore see the *visible* index of a log entry, which is its log index plus a *shift*. Each
+//! restore raises the shift, so that the restore's visible index exceeds all indexes in the image and all indexes
+//! reported so far. In later query results, both the reported and the precise index are at least the restore's index,
+//! so all blocked queries wake.
 //!
-//! A condition that a client took from a read before the restoration may hold by accident afterwards, if an entry of
-//! the image was last written at the very same index: entries keep the indexes of the image, as users of archives
-//! expect.
+//! Create and modify indexes, `cas` conditions and tombstones all use visible indexes. The only exceptions are
+//! [`Store::index`] and values that are documented as log indexes. A restore drops all earlier tombstones, because
+//! clients no longer get an index below the index of the restore.
+//!
+//! A client may read a `cas` index before a restore and use it afterwards. If the entry in the image happens to have
+//! the same modify index, the check succeeds by accident. This is the cost of keeping the image's indexes, which users
+//! of snapshot archives expect.
 
 pub mod acl;
 mod answer;
@@ -51,6 +55,7 @@ mod lock;
 mod paging;
 pub mod prepared;
 mod query;
+mod reads;
 mod restore;
 mod rows;
 mod session;
@@ -91,15 +96,15 @@ use uuid::Uuid;
 /// The replicated state. Cloning is O(1).
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Store {
-    /// The last applied entry. Never goes back.
+    /// The log index of the last applied entry. Never decreases.
     applied: Index,
-    /// The difference between the visible and the log's index of an entry. Never goes back.
+    /// The difference between an entry's visible index and its log index. Never decreases.
     shift: u64,
-    /// The visible index of the last restoration; 0 if there was none.
+    /// The visible index of the last restore, or 0 if there was none.
     restored_at: Index,
-    /// The ID of the last restoration; `None` if there was none.
+    /// The ID of the last restore, if any.
     restored: Option<Uuid>,
-    /// The restoration in progress.
+    /// The restore in progress.
     staging: Option<Staging>,
     kv: kv::Table,
     history: history::History,
@@ -107,9 +112,9 @@ pub struct Store {
     sessions: Sessions,
     queries: Queries,
     tokens: Tokens,
-    /// The settings of autopilot.
+    /// The autopilot settings.
     autopilot: Autopilot,
-    /// The version of the protocol that is in force.
+    /// The active protocol version.
     protocol: Protocol,
 }
 
@@ -118,18 +123,18 @@ pub struct Store {
 pub struct Applied {
     /// The response for the client that sent the command.
     pub response: Result<api::Response, api::Error>,
-    /// The changes for watchers, each once; empty if nothing changed.
+    /// The changes to report to watchers, without duplicates. Empty if nothing changed.
     pub touched: Vec<StoreChange>,
 }
 
-/// A change of the store.
+/// A change to the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreChange {
     /// The key was written, locked, unlocked or deleted.
     Key(api::kv::Key),
-    /// Many keys with this prefix were deleted, or unlocked.
+    /// Many keys with this prefix were deleted or unlocked.
     Tree(api::kv::Key),
-    /// The results under this topic have changed.
+    /// The query results that this topic covers have changed.
     Topic(Topic),
     /// The whole state was replaced.
     Everything,
@@ -140,24 +145,28 @@ pub enum StoreChange {
 pub struct QueryResult {
     /// The index for the client (`X-Consul-Index`). At least 1, and at least `changed`.
     pub index: Index,
-    /// The last index at which this result may have changed: a query that waits for something newer than `asked` is
-    /// answered once `changed > asked`. It moves exactly when the result does, with these exceptions: reaping
-    /// tombstones may raise it (not beyond the last change of the table); a restoration counts as a change of
-    /// everything; a query that never blocks has the highest possible index; and in the catalog a change counts even if
-    /// a filter hides it: see [`CatalogTopic`].
+    /// The last index at which this result may have changed. A query that waits at the index `asked` is answered once
+    /// `changed > asked`.
+    ///
+    /// This index advances exactly when the result changes, with these exceptions:
+    ///
+    /// - Reaping tombstones may raise it, but not beyond the table's last change.
+    /// - A restore counts as a change to every result.
+    /// - A query that never blocks has the highest possible index.
+    /// - A catalog change counts even if a filter hides it. See [`CatalogTopic`].
     pub changed: Index,
     /// The reply, without its metadata.
     pub reply: api::Reply,
 }
 
 impl QueryResult {
-    /// Returns whether nothing was found.
+    /// Returns whether the result has no rows or is an error.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.reply.as_ref().map_or(true, |response| response.rows() == Some(0))
     }
 
-    /// Returns the reply for the client, with the result's index and the rest of `meta`.
+    /// Converts the result to the reply for the client. The reply gets the metadata `meta` and the result's index.
     pub(crate) fn into_reply(self, meta: api::ReadMeta) -> api::Reply {
         let meta = api::ReadMeta { index: self.index, ..meta };
         let mut response = self.reply?;
@@ -171,11 +180,11 @@ impl QueryResult {
 }
 
 impl Store {
-    /// Applies the command at `index` of the log. Any command can be applied to any store: one that makes no sense (any
-    /// more) gets a response and changes nothing.
+    /// Applies the command at this log index. Any command can be applied to any store. A command that is invalid for
+    /// the current state changes nothing, but still gets a response.
     ///
     /// # Panics
-    /// Panics if `index` was applied before: Raft returns each entry once.
+    /// Panics if `index` has already been applied. Raft delivers each entry only once.
     pub fn apply(&mut self, index: Index, command: Command) -> Applied {
         self.note_applied(index);
         let index = self.visible_index();
@@ -205,7 +214,7 @@ impl Store {
                 Some(node) => self.register(index, Registration { node: Node::clone(node), ..*registration }),
                 None => self.register(index, *registration),
             },
-            // What is not there counts as removed.
+            // Deregistering a missing row succeeds.
             Command::Deregister(what) => {
                 let affected = self.sessions.of_node(&Name::of(&what.node)).collect();
                 let topics = self.catalog.deregister(index, &what);
@@ -252,7 +261,8 @@ impl Store {
         done(self.end_invalid_sessions(index, affected), topics)
     }
 
-    /// Returns the node that goes when this one is registered, as it has the same ID under another name. Agents are left to the pool.
+    /// Returns the stored node that has the same ID as `node` but another name. Registering `node` would replace that
+    /// stored node. A node that runs an agent is never returned, because gossip manages such nodes.
     pub(crate) fn renamed_by(&self, node: &Node) -> Option<&Arc<Node>> {
         if self.protocol < Protocol::V9 || self.node(&node.name).is_some() || Uuid::try_parse(&node.id).is_err() {
             return None;
@@ -272,7 +282,7 @@ impl Store {
         Applied { response: Ok(api::Response::SessionCreated(id)), touched: changes }
     }
 
-    /// Returns the sessions that depend on a check which a registration sets to critical.
+    /// Finds the checks that a registration sets to critical, and returns the sessions that depend on those checks.
     fn sessions_with_critical_checks(&self, registration: &Registration) -> BTreeSet<SessionId> {
         let critical = registration.checks.iter().filter(|check| check.status.is_empty() || check.status == CRITICAL);
         let paths = critical.map(|check| {
@@ -282,14 +292,14 @@ impl Store {
         paths.flat_map(|path| self.sessions.of_check(&path).collect::<Vec<_>>()).collect()
     }
 
-    /// Ends those of the sessions whose node or checks no longer allow them.
+    /// Ends each session in `affected` whose node or checks are no longer valid.
     fn end_invalid_sessions(&mut self, index: Index, mut affected: BTreeSet<SessionId>) -> Ended {
         let is_valid = |session: &Arc<Session>| session::validate(session, &self.catalog).is_ok();
         affected.retain(|id| !self.sessions.get(*id).is_some_and(is_valid));
         self.end_sessions(index, affected)
     }
 
-    /// Ends sessions, as far as they exist: their keys are released or deleted, and get a lock delay.
+    /// Ends the given sessions, ignoring unknown IDs. Their keys are released or deleted, and get a lock delay.
     fn end_sessions(&mut self, index: Index, ids: impl IntoIterator<Item = SessionId>) -> Ended {
         let sessions: Vec<_> = ids.into_iter().filter_map(|id| self.sessions.remove(index, id)).collect();
         let mut ended = Ended::default();
@@ -301,154 +311,47 @@ impl Store {
         ended
     }
 
-    /// Records that the log's entry at `index` is not for the store but Raft's own.
+    /// Advances the applied index past a raft-internal log entry that has no command for the store.
     ///
     /// # Panics
-    /// Panics if `index` was applied before: Raft returns each entry once.
+    /// Panics if `index` has already been applied. Raft delivers each entry only once.
     pub fn note_applied(&mut self, index: Index) {
         assert!(index > self.applied, "entry {index} is applied out of order, after entry {}", self.applied);
         self.applied = index;
     }
 
-    /// Writes some of what large changes have left to be written, and removes some of the tombstones that were reaped. Returns
-    /// whether there is more. It changes no answer.
+    /// Performs one step of background cleanup, and returns whether work remains. The step writes pending large changes
+    /// to some rows, and removes some reaped tombstones. Query results do not change.
     pub fn sweep(&mut self, sweeping: kv::Sweeping) -> bool {
         self.kv.sweep(sweeping)
     }
 
-    /// Returns the log index of the last applied entry; 0 if there was none.
+    /// Returns the log index of the last applied entry, or 0 if there is none.
     #[must_use]
     pub fn index(&self) -> Index {
         self.applied
     }
 
-    /// Returns the version of the protocol that is in force. A command may need no newer one, and has the effect that it has in this one:
-    /// so an entry of the log changes the stores of all servers alike, whatever build they run.
+    /// Returns the active protocol version. Commands must not require a newer version, and their effect depends only on
+    /// the active version. A log entry therefore has the same effect on all servers, regardless of their release.
     #[must_use]
     pub fn protocol(&self) -> Protocol {
         self.protocol
     }
 
-    /// Returns the visible index of the last applied entry. At least [`index`](Self::index).
+    /// Returns the visible index of the last applied entry, which is at least [`index`](Self::index).
     #[must_use]
     pub fn visible_index(&self) -> Index {
         Index(self.applied.0.saturating_add(self.shift))
     }
 
-    /// Returns the visible index of the last restoration; 0 if there was none.
+    /// Returns the visible index of the last restore, or 0 if there was none.
     #[must_use]
     pub fn restored_at(&self) -> Index {
         self.restored_at
     }
 
-    /// Returns the answer to a query; `None` if the request is a write, or not about the store.
-    #[must_use]
-    pub fn read<'a>(&self, query: impl Into<StoreQuery<'a>>) -> Option<QueryResult> {
-        match query.into() {
-            StoreQuery::Kv(request) => self.query_kv(request),
-            StoreQuery::Session(request) => self.query_sessions(request),
-            StoreQuery::Txn(request) => self.query_txn(request),
-            StoreQuery::Prepared(request) => self.query_queries(request),
-            StoreQuery::Acl(request) => self.query_tokens(request),
-            query => self.query_catalog(query),
-        }
-    }
-
-    /// Returns [`QueryResult::changed`] alone, which for the catalog needs no search.
-    #[must_use]
-    pub fn changed<'a>(&self, query: impl Into<StoreQuery<'a>>) -> Option<Index> {
-        match query.into() {
-            StoreQuery::Kv(request) => self.query_kv(request).map(|answer| answer.changed),
-            StoreQuery::Txn(_) => None,
-            query => Topic::of(query).map(|topic| self.changed_at(&topic)),
-        }
-    }
-
-    /// Returns whether the result of a query may have changed after `index`, without a search.
-    #[must_use]
-    pub fn may_have_changed(&self, query: StoreQuery<'_>, index: Index) -> bool {
-        match query {
-            StoreQuery::Kv(_) => self.kv.changed().max(self.restored_at) > index,
-            // Those that look for what is not there never block.
-            StoreQuery::Prepared(_) | StoreQuery::Acl(_) => true,
-            query => Topic::of(query).is_none_or(|topic| self.changed_at(&topic) > index),
-        }
-    }
-
-    /// Returns whether a query goes through so much data that others should have their turn before the next of its kind.
-    #[must_use]
-    pub fn takes_long(&self, query: StoreQuery<'_>) -> bool {
-        self.goes_through(query, LONG_QUERY)
-    }
-
-    /// Returns whether a query goes through at least so many rows.
-    #[must_use]
-    pub fn goes_through(&self, query: StoreQuery<'_>, rows: usize) -> bool {
-        match query {
-            StoreQuery::Kv(api::kv::Request::List { prefix, .. } | api::kv::Request::Keys { prefix, .. }) => {
-                self.has_rows(prefix, rows)
-            }
-            // A page may have to skip any number of unreadable keys.
-            StoreQuery::Kv(api::kv::Request::Page { page, .. }) => self.has_rows(&page.prefix, rows),
-            StoreQuery::Session(api::session::Request::List { .. }) => self.sessions.iter().nth(rows).is_some(),
-            StoreQuery::Acl(request) => self.tokens.lists(request, rows),
-            // It goes through the services of all nodes.
-            StoreQuery::Catalog(api::catalog::Request::At { .. }) => self.catalog.has_rows(&CatalogTopic::Nodes, rows),
-            query => CatalogTopic::of(query).is_some_and(|topic| self.catalog.has_rows(&topic, rows)),
-        }
-    }
-
-    fn changed_at(&self, topic: &Topic) -> Index {
-        let changed = match topic {
-            Topic::Catalog(topic) => self.catalog.changed_at(topic),
-            Topic::Sessions(scope) => self.sessions.changed_at(scope),
-            Topic::Queries(part) => self.queries.changed_at(part),
-            Topic::Tokens(topic) => self.tokens.changed_at(topic),
-        };
-        changed.max(self.restored_at)
-    }
-
-    fn query_sessions(&self, request: &api::session::Request) -> Option<QueryResult> {
-        let topic = SessionTopic::of(request)?;
-        let changed = self.sessions.changed_at(&topic).max(self.restored_at);
-        let index = self.sessions.changed().max(changed).max(Index(1));
-        Some(QueryResult { index, changed, reply: Ok(self.sessions.find(&topic)) })
-    }
-
-    fn query_kv(&self, request: &api::kv::Request) -> Option<QueryResult> {
-        use api::kv::Request;
-        let (changed, response) = match request {
-            Request::Get { key, .. } => self.kv.get(key),
-            Request::List { prefix, .. } => self.kv.list(prefix),
-            Request::Keys { prefix, separator, .. } => self.kv.keys(prefix, separator),
-            Request::GetWithTtl { key, .. } => return Some(self.read_with_ttl(key)),
-            Request::Page { page, .. } => return Some(self.read_page(page, |_| true)),
-            Request::Put { .. } | Request::PutWithTtl(_) | Request::Delete { .. } | Request::DeleteTree { .. } => {
-                return None;
-            }
-        };
-        let changed = changed.max(self.restored_at);
-        let index = if response.rows() == Some(0) { self.kv.changed() } else { changed };
-        Some(QueryResult { index: index.max(Index(1)), changed, reply: Ok(response) })
-    }
-
-    fn query_catalog(&self, query: StoreQuery<'_>) -> Option<QueryResult> {
-        let Some(topic) = CatalogTopic::of(query) else {
-            let index = self.catalog.changed().max(self.restored_at).max(Index(1));
-            return self.catalog.find(query).map(|response| QueryResult { index, changed: index, reply: Ok(response) });
-        };
-        let changed = self.catalog.changed_at(&topic).max(self.restored_at);
-        // Results that only a filter hides count as results: otherwise the index of a query for one service would move
-        // with all others.
-        let index = if self.catalog.is_vacant(&topic) { self.catalog.changed() } else { changed };
-        let mut response = self.catalog.find(query)?;
-        if let api::Response::Checks(read) = &mut response {
-            read.value.iter_mut().for_each(|check| self.catalog.add_service_tags(check));
-        }
-        Some(QueryResult { index: index.max(changed).max(Index(1)), changed, reply: Ok(response) })
-    }
-
-    /// Counts what the catalog has.
+    /// Counts the nodes, services, instances and servers in the catalog.
     pub(crate) fn usage(&self) -> api::operator::Usage {
         let names: Vec<&str> =
             self.nodes().flat_map(|node| self.services_of(&node.name)).map(|service| &*service.name).collect();
@@ -460,41 +363,41 @@ impl Store {
         }
     }
 
-    /// Returns a node of the catalog. The name is compared without regard to case.
+    /// Returns the catalog node with this name, ignoring case.
     #[must_use]
     pub fn node(&self, name: &str) -> Option<&Arc<Node>> {
         self.catalog.node(name)
     }
 
-    /// Returns the node that `node` names, by its name or else by its ID.
+    /// Looks up the stored version of `node` by name, or by ID if the name is empty.
     #[must_use]
     pub fn find_node(&self, node: &Node) -> Option<&Arc<Node>> {
         self.catalog.find_node(node)
     }
 
-    /// Returns a service of a node by its ID.
+    /// Returns the service with this ID on a node.
     #[must_use]
     pub fn service(&self, node: &str, id: &str) -> Option<&Arc<Service>> {
         self.catalog.service(node, id)
     }
 
-    /// Returns a check of a node, or of one of its services, by its ID.
+    /// Returns the node check or service check with this ID on a node.
     #[must_use]
     pub fn check(&self, node: &str, id: &str) -> Option<&Arc<Check>> {
         self.catalog.check(node, id)
     }
 
-    /// Returns all nodes of the catalog by name.
+    /// Returns all catalog nodes, sorted by name.
     pub fn nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
         self.catalog.nodes()
     }
 
-    /// Returns the services of a node by ID; none if the node does not exist.
+    /// Returns the services of a node, sorted by ID. The result is empty if the node does not exist.
     pub fn services_of(&self, node: &str) -> impl Iterator<Item = &Arc<Service>> {
         self.catalog.services_of(node)
     }
 
-    /// Returns the checks of a node and of its services by ID; none if the node does not exist.
+    /// Returns the checks of a node and of its services, sorted by ID. The result is empty if the node does not exist.
     pub fn checks_of(&self, node: &str) -> impl Iterator<Item = &Arc<Check>> {
         self.catalog.checks_of(node)
     }
@@ -505,13 +408,14 @@ impl Store {
         self.catalog.coordinate(node)
     }
 
-    /// Returns the index of the last change of the catalog, coordinates apart; 0 if there was none.
+    /// Returns the index of the last change to the catalog, or 0 if there was none. Changes to coordinates do not
+    /// count.
     #[must_use]
     pub fn catalog_changed(&self) -> Index {
         self.catalog.changed()
     }
 
-    /// Returns whether this session exists, so that it may acquire locks.
+    /// Returns whether this session exists and can therefore acquire locks.
     #[must_use]
     pub fn session_exists(&self, session: SessionId) -> bool {
         self.sessions.exists(session)
@@ -523,12 +427,12 @@ impl Store {
         self.sessions.get(session)
     }
 
-    /// Returns all sessions by ID.
+    /// Returns all sessions, sorted by ID.
     pub fn sessions(&self) -> impl Iterator<Item = &Arc<Session>> {
         self.sessions.iter()
     }
 
-    /// Returns the lock delay of a key; `None` if it can be locked as soon as nobody holds it.
+    /// Returns the lock delay of a key. `None` means that the key can be locked as soon as it has no holder.
     #[must_use]
     pub fn lock_delay(&self, key: &[u8]) -> Option<Delay> {
         self.kv.delay_of(key)
@@ -539,28 +443,35 @@ impl Store {
         self.kv.delays_after(None)
     }
 
-    /// Returns the lock delays that began after a visible index, each at least once.
+    /// Returns the lock delays that began after a visible index. The result may contain duplicates.
     pub(crate) fn delays_since(&self, index: Index) -> impl Iterator<Item = Delay> {
         self.kv.delays_since(index)
     }
 
-    /// Returns whether a key has this lock delay.
+    /// Returns whether any key has a lock delay.
+    pub(crate) fn has_delays(&self) -> bool {
+        self.kv.has_delays()
+    }
+
+    /// Returns whether any key has this lock delay.
     pub(crate) fn has_delay(&self, delay: Delay) -> bool {
         self.kv.has_delay(delay)
     }
 
-    /// Returns the keys whose lock delay is this one, but for those that large changes have left to be written.
+    /// Returns the keys that have this lock delay. Omits keys whose rows are still waiting to be updated after a large
+    /// change.
     pub(crate) fn keys_with(&self, delay: Delay) -> impl Iterator<Item = &api::kv::Key> {
         self.kv.keys_with(delay)
     }
 
-    /// Returns the settings of autopilot.
+    /// Returns the autopilot settings.
     #[must_use]
     pub fn autopilot(&self) -> &Autopilot {
         &self.autopilot
     }
 
-    /// Returns them as clients see them. From [`Protocol::V9`] on the defaults are as old as the cluster: clients take 0 for no index.
+    /// Returns the autopilot settings as shown to clients. From [`Protocol::V9`] on, the default settings have index 1,
+    /// because clients treat 0 as no index.
     pub(crate) fn shown_autopilot(&self) -> Autopilot {
         let first = Index(u64::from(self.protocol >= Protocol::V9));
         let Autopilot { create_index, modify_index, .. } = self.autopilot;
@@ -571,13 +482,25 @@ impl Store {
         }
     }
 
-    /// Returns whether a read of the keys that begin with `prefix` goes through at least so many rows. Some may have been deleted.
+    /// Returns whether reading the keys with `prefix` scans at least `count` rows. The scanned rows may include deleted
+    /// keys.
     #[must_use]
     pub fn has_rows(&self, prefix: &[u8], count: usize) -> bool {
         self.kv.has_rows(prefix, count)
     }
 
-    /// Returns whether any key that begins with `prefix` is `wanted`.
+    /// Estimates whether a read of several prefixes scans at least `count` rows. `count` is divided equally among the
+    /// prefixes, and the result is `true` if any prefix reaches its share.
+    pub(crate) fn has_rows_under_any<'a>(
+        &self,
+        mut prefixes: impl Iterator<Item = &'a [u8]> + Clone,
+        count: usize,
+    ) -> bool {
+        let share = count.div_ceil(prefixes.clone().count().max(1));
+        prefixes.any(|prefix| self.has_rows(prefix, share))
+    }
+
+    /// Returns whether any key with `prefix` satisfies the predicate `wanted`.
     pub(crate) fn has_key_under(&self, prefix: &[u8], wanted: impl Fn(&[u8]) -> bool) -> bool {
         self.kv.entries_under(prefix).any(|row| wanted(row.key))
     }
@@ -588,25 +511,25 @@ impl Store {
         self.kv.len()
     }
 
-    /// Returns the index of the last change of any key; 0 if there was none.
+    /// Returns the index of the last change to any key, or 0 if there was none.
     #[must_use]
     pub fn kv_changed(&self) -> Index {
         self.kv.changed()
     }
 
-    /// Returns the number of tombstones: of keys, of tokens, and of topics of the catalog without results.
+    /// Returns the total number of tombstones for keys, tokens and empty catalog topics.
     #[must_use]
     pub fn tombstone_len(&self) -> usize {
         self.kv.tombstone_range().0 + self.catalog.tombstone_len() + self.tokens.tombstones().len()
     }
 
-    /// Returns the index of the newest tombstone; `None` if there is nothing to reap.
+    /// Returns the index of the newest tombstone, or `None` if there is nothing to reap.
     #[must_use]
     pub fn newest_tombstone(&self) -> Option<Index> {
-        self.kv.tombstone_range().2.max(self.catalog.newest_tombstone()).max(self.tokens.tombstones().newest())
+        self.kv.newest_tombstone().max(self.catalog.newest_tombstone()).max(self.tokens.tombstones().newest())
     }
 
-    /// Returns the index of the oldest tombstone; `None` if there is nothing to reap.
+    /// Returns the index of the oldest tombstone, or `None` if there is nothing to reap.
     #[must_use]
     pub fn oldest_tombstone(&self) -> Option<Index> {
         let oldest = [self.kv.tombstone_range().1, self.catalog.oldest_tombstone(), self.tokens.tombstones().oldest()];
@@ -614,10 +537,10 @@ impl Store {
     }
 }
 
-/// The number of rows from which on a query takes long.
-const LONG_QUERY: usize = 256;
+/// The minimum number of rows that an expensive query scans.
+pub(crate) const LONG_QUERY: usize = 256;
 
-/// The changes from ending sessions.
+/// The changes that result from ending sessions.
 #[derive(Debug, Default)]
 struct Ended {
     topics: BTreeSet<Topic>,
@@ -631,7 +554,8 @@ fn done(ended: Ended, topics: BTreeSet<CatalogTopic>) -> Applied {
     Applied { response: Ok(api::Response::Done(true)), touched: changes }
 }
 
-/// Shows numbers only: a store may hold gigabytes, and ends up in the `Debug` of whatever holds a clone.
+/// Prints only counts and indexes. A store may hold gigabytes, and it appears in the `Debug` output of every type that
+/// holds a clone.
 impl fmt::Debug for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Store")

@@ -1,7 +1,7 @@
-//! Paged listings of keys, and reads of one key with its TTL.
+//! Paginated key listings, and reads of a single key with its TTL.
 //!
-//! A page is built from the keys that the caller may read. A page is therefore never cut short by unreadable keys, and its
-//! continuation marker is always a name that the page contains.
+//! A page is built from the keys that the caller may read. Unreadable keys therefore never shorten a page, and the
+//! continuation marker is always one of the names on the page.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -15,14 +15,15 @@ use crate::api::{Read, Response};
 use crate::id::Index;
 
 impl Store {
-    /// Returns a page of the keys for which `is_readable` holds. The cost is proportional to the page and to the unreadable keys
-    /// that it skips. A folder costs one search, however many keys it has.
+    /// Returns a page of the keys for which `is_readable` is true. The cost is proportional to the page size plus the
+    /// number of skipped unreadable keys. A folder costs one seek, regardless of how many keys it contains.
     pub(crate) fn read_page(&self, request: &PageRequest, is_readable: impl Fn(&[u8]) -> bool) -> QueryResult {
         let (mut entries, mut keys) = (Vec::new(), Vec::new());
         let (mut bytes, mut latest) = (0, Index(0));
         let (mut last, mut next) = (None, None);
         for (count, (name, row)) in self.listing(request, is_readable).enumerate() {
-            // The first key after the page counts too, because its creation gives the page a continuation marker.
+            // Include the index of the first key after the page. Creating that key changes the page, which gains a
+            // continuation marker.
             latest = latest.max(row.modify_index);
             bytes += name.len() + if request.separator.is_some() { 0 } else { row.value.len() };
             if count > 0 && (count >= request.limit as usize || bytes > MAX_PAGE_BYTES) {
@@ -53,7 +54,8 @@ impl Store {
         QueryResult { index: index.max(Index(1)), changed, reply: Ok(Response::KvPage(Read::new(Box::new(page)))) }
     }
 
-    /// Returns the names after the request's marker in byte order, each with its first readable row.
+    /// Returns the names of keys and folders after the request's continuation marker, in byte order. Each name is
+    /// paired with its first readable row.
     fn listing<'a>(
         &'a self,
         request: &'a PageRequest,
@@ -66,7 +68,8 @@ impl Store {
             Some(self.kv.rows_between(after.map_or(Bound::Included(prefix), Bound::Excluded), Bound::Unbounded));
         std::iter::from_fn(move || {
             loop {
-                // The prefix is tested first, so that the search does not run through a deleted tree that follows the prefix.
+                // Test the prefix first, so that the scan does not continue through a deleted tree that follows the
+                // prefix.
                 let (key, row) = rows.as_mut()?.next().filter(|(key, _)| key.starts_with(prefix))?;
                 let Some(row) = row.ok().filter(|_| is_readable(key)) else { continue };
                 let Some(at) = position(&key[prefix.len()..], separator) else { return Some((key, row)) };

@@ -1,8 +1,8 @@
-//! The table of prepared queries, their names, and the sessions that delete them when they end. [`crate::prepared`]
-//! executes them.
+//! The table of prepared queries, indexed by ID, name and session. A query is deleted when its session ends.
+//! [`crate::prepared`] executes the queries.
 //!
-//! The list of queries changes with each of them. A client that reads one query waits for that query alone, and never
-//! for one that does not exist. So no tombstones are needed.
+//! The table needs no tombstones. The list of queries uses the table's index, and a read of a single query never blocks
+//! if that query does not exist.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::api::prepared::{Query, Request};
 use crate::api::{Error, Read, Response};
 use crate::id::{Index, SessionId, parse_uuid};
 
-/// A change of the prepared queries. Queries were validated before.
+/// A change to the prepared queries. The query was validated before the command was proposed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Creates a query with a new ID.
@@ -40,7 +40,7 @@ pub enum QueryTopic {
 }
 
 impl QueryTopic {
-    /// Returns the topic of a request; `None` if it is a write, never blocks, or names no query at all.
+    /// Returns the topic of a request, or `None` if the request is a write, never blocks, or has an invalid query ID.
     #[must_use]
     pub fn of(request: &Request) -> Option<Self> {
         match request {
@@ -60,7 +60,7 @@ impl QueryTopic {
     }
 }
 
-/// Parses the ID of a query, as those of sessions.
+/// Parses a query ID, which has the same format as a session ID.
 #[must_use]
 pub fn parse(id: &str) -> Option<Uuid> {
     parse_uuid(id).ok()
@@ -68,21 +68,22 @@ pub fn parse(id: &str) -> Option<Uuid> {
 
 /// The table of queries. Invariants:
 ///
-/// - `by_name` holds every query that has a name by that name, `templates` every template by its name, empty or not,
-///   and `by_session` every query that is tied to a session; nothing else is in them;
-/// - for each query `1 <= create_index <= modify_index <= changed`.
+/// - `by_name` contains exactly the queries that have a name.
+/// - `templates` contains exactly the templates, including one with an empty name.
+/// - `by_session` contains exactly the queries that are tied to a session.
+/// - For each query, `1 <= create_index <= modify_index <= changed`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Queries {
     by_id: OrdMap<Uuid, Arc<Query>>,
     by_name: OrdMap<Name, Uuid>,
     templates: OrdMap<Name, Uuid>,
     by_session: OrdMap<SessionId, OrdSet<Uuid>>,
-    /// The index of the last change of any query.
+    /// The index of the last change to any query.
     changed: Index,
 }
 
 impl Queries {
-    /// Returns the index of the last change of any query; 0 if there never was one.
+    /// Returns the index of the last change to any query, or 0 if there was none.
     pub(super) fn changed(&self) -> Index {
         self.changed
     }
@@ -101,7 +102,7 @@ impl Queries {
         self.by_id.get(&id)
     }
 
-    /// Returns all queries by ID.
+    /// Returns all queries, sorted by ID.
     fn iter(&self) -> impl Iterator<Item = &Arc<Query>> {
         self.by_id.values()
     }
@@ -111,7 +112,8 @@ impl Queries {
         self.by_name.get(name).and_then(|id| self.by_id.get(id))
     }
 
-    /// Returns the template with the longest name that is a prefix of this one.
+    /// Returns the template that best matches `name`. A template matches if `name` starts with the template's name, and
+    /// the longest match wins.
     fn template_for(&self, name: &Name) -> Option<&Arc<Query>> {
         let text = name.as_str();
         let ends = (0..=text.len()).rev().filter(|end| text.is_char_boundary(*end));
@@ -119,7 +121,7 @@ impl Queries {
         found.and_then(|id| self.by_id.get(id))
     }
 
-    /// Checks that a query conflicts with no other, and that its session exists.
+    /// Checks that a query's session exists, and that the query does not conflict with another query.
     fn validate(&self, query: &Query, sessions: &Sessions) -> Result<(), Error> {
         let bad = |text: String| Err(Error::BadQuery(text));
         let is_other = |id: Option<&Uuid>| id.is_some_and(|id| *id != query.id);
@@ -139,7 +141,7 @@ impl Queries {
         if sessions.exists(query.session.parse()?) { Ok(()) } else { Err(Error::InvalidSession(query.session.clone())) }
     }
 
-    /// Stores a query as of `index`, replacing the one with its ID.
+    /// Stores a query at `index`, replacing any query with the same ID.
     fn insert(&mut self, index: Index, mut query: Query) {
         let before = self.take(query.id);
         query.create_index = before.map_or(index, |before| before.create_index);
@@ -182,7 +184,7 @@ impl Queries {
         Some(query)
     }
 
-    /// Removes a query as of `index`, and returns whether it existed.
+    /// Removes a query at `index`, and returns whether it existed.
     fn remove(&mut self, index: Index, id: Uuid) -> bool {
         let existed = self.take(id).is_some();
         if existed {
@@ -200,22 +202,22 @@ impl Queries {
         ids
     }
 
-    /// Returns the queries after a restoration at `index`, which changes all of them.
+    /// Returns the table after a restore at `index`. A restore counts as a change to every query.
     pub(super) fn restored(self, index: Index) -> Self {
         Self { changed: index, ..self }
     }
 
-    /// Returns the queries after this ID, by ID; without one, all queries. Finds the first in O(log n).
+    /// Returns the queries in ID order, starting after `id` if given. Seeking takes O(log n).
     pub(super) fn after(&self, id: Option<Uuid>) -> impl Iterator<Item = (&Uuid, &Arc<Query>)> {
         after(&self.by_id, id.as_ref())
     }
 
-    /// Returns an empty table with the last change of an image, whose rows follow.
+    /// Creates an empty table with the change index from an image. The rows are loaded afterwards.
     pub(super) fn with_totals(changed: Index) -> Self {
         Self { changed, ..Self::default() }
     }
 
-    /// Adds a query from an image. Queries must come by ID.
+    /// Adds a query from an image. Queries must be loaded in ID order.
     pub(super) fn load(&mut self, query: Query, sessions: &Sessions) -> Result<(), &'static str> {
         if self.by_id.get_max().is_some_and(|(last, _)| *last >= query.id) {
             return Err("prepared queries are out of order");
@@ -239,7 +241,7 @@ impl Queries {
 }
 
 impl Store {
-    /// Applies a change of the prepared queries.
+    /// Applies a change to the prepared queries.
     pub(super) fn prepare(&mut self, index: Index, command: Command) -> Applied {
         let (id, done) = match command {
             Command::Create(query) => {
@@ -274,22 +276,22 @@ impl Store {
         self.queries.get(id)
     }
 
-    /// Returns the prepared query with this name, or else the template for it: the one with the longest name that is a
-    /// prefix of this one. Names are compared without regard to case.
+    /// Returns the prepared query with this name, or else the best matching template. A template matches if `name`
+    /// starts with the template's name, and the longest match wins. The comparison ignores case.
     #[must_use]
     pub fn prepared_query_for(&self, name: &str) -> Option<&Arc<Query>> {
         let name = Name::of(name);
         self.queries.named(&name).or_else(|| self.queries.template_for(&name))
     }
 
-    /// Returns the index of the last change of any prepared query; 0 if there was none.
+    /// Returns the index of the last change to any prepared query, or 0 if there was none.
     #[must_use]
     pub fn prepared_changed(&self) -> Index {
         self.queries.changed()
     }
 
-    /// Returns the answer to a read of prepared queries; `None` for any other request. A read of one that does not
-    /// exist never blocks.
+    /// Answers a read of prepared queries, or returns `None` for any other request. A read of a missing query never
+    /// blocks.
     pub(super) fn query_queries(&self, request: &Request) -> Option<QueryResult> {
         let topic = QueryTopic::of(request)?;
         let changed = self.queries.changed_at(&topic).max(self.restored_at);

@@ -1,4 +1,4 @@
-//! Prepared queries by hand, and against a plain list.
+//! Directed tests of the prepared query table, and a property test against a plain list.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -13,7 +13,7 @@ use crate::state::store::image::{Decoder, Encoder};
 
 const S: SessionId = SessionId(Uuid::from_u128(0x5e));
 
-/// A store with a session, whose next index is 11.
+/// Returns a store with one session. Its next index is 11.
 fn store() -> Store {
     let mut store = Store::default();
     store.sessions.insert(Index(1), Session { id: S, ..Session::plain() });
@@ -139,7 +139,7 @@ fn image_holds_queries_without_catalog() {
             let (_, loaded) = decoder.finish().unwrap();
             assert!(loaded == s);
             assert_eq!(loaded.prepared_query_for("geo-x").map(|query| query.id), Some(Uuid::from_u128(3)));
-            // Once more with a catalog, and without the last query.
+            // Repeat with a catalog and without the last query.
             s.apply(s.index().next(), StoreCommand::Register(Box::default()));
             apply(&mut s, Command::Delete(Uuid::from_u128(2)));
         }
@@ -176,7 +176,7 @@ proptest! {
             };
             let exists = list.iter().any(|row| row.0 == id);
             if matches!(step, Step::Create(..)) && exists {
-                // IDs are drawn, and never twice.
+                // IDs are random, so the same ID is never created twice.
                 continue;
             }
             let clashes = |other: &(u128, String, bool)| row.as_ref().is_some_and(|(id, name, template)| {

@@ -1,4 +1,4 @@
-//! Queries of the store, and the topics that they wait for.
+//! The kinds of store queries, and the topics that blocking queries watch.
 
 use super::acl::TokenTopic;
 use super::catalog::CatalogTopic;
@@ -6,21 +6,21 @@ use super::prepared::QueryTopic;
 use super::session::SessionTopic;
 use crate::api;
 
-/// The topic of a query, for everything but keys.
+/// The part of the store that a query reads. Topics cover all tables except the key-value table.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Topic {
-    /// A topic of the catalog.
+    /// A part of the catalog.
     Catalog(CatalogTopic),
-    /// A topic of the sessions.
+    /// A set of sessions.
     Sessions(SessionTopic),
-    /// A topic of the prepared queries.
+    /// A set of prepared queries.
     Queries(QueryTopic),
-    /// A topic of the tokens.
+    /// A set of ACL records.
     Tokens(TokenTopic),
 }
 
 impl Topic {
-    /// Returns the topic of a query; `None` if it is about keys, or a write.
+    /// Returns the topic of a query, or `None` if the request reads keys or is a write.
     #[must_use]
     pub fn of(query: StoreQuery<'_>) -> Option<Self> {
         match query {
@@ -32,7 +32,7 @@ impl Topic {
     }
 }
 
-/// A request, by the table that it reads.
+/// A request, classified by the table that it reads.
 #[derive(Clone, Copy, Debug)]
 pub enum StoreQuery<'a> {
     /// A request for keys.
@@ -47,17 +47,17 @@ pub enum StoreQuery<'a> {
     Session(&'a api::session::Request),
     /// A transaction.
     Txn(&'a api::txn::Request),
-    /// A request for prepared queries themselves. Executing them needs more than the store.
+    /// A request for the definitions of prepared queries. Executing a query needs more than the store.
     Prepared(&'a api::prepared::Request),
     /// A request for tokens.
     Acl(&'a api::acl::Request),
 }
 
-/// Implements the conversion of requests into [`StoreQuery`], for the subjects that have a table.
+/// Implements the conversions into [`StoreQuery`] for the request types that read a table.
 macro_rules! queries_of {
     ($($subject:ident => $variant:ident),+ $(,)?) => {
         impl<'a> StoreQuery<'a> {
-            /// Returns the query in a request; `None` if it is not about the store.
+            /// Converts a request to a store query, or returns `None` if the request does not concern the store.
             #[must_use]
             pub fn of(request: &'a api::Request) -> Option<Self> {
                 match request {

@@ -1,9 +1,9 @@
-//! Restoration of an image, in steps that are commands in the log: see
+//! Restores the store from an image. A restore takes several steps, and each step is a log command. See
 //! [`Request::Restore`](crate::api::snapshot::Request::Restore).
 //!
-//! The pieces are part of the replicated state until the last step: a server that installs a snapshot midway answers
-//! the next step as all others do. Beside them each server has what it decoded so far, so that a bad piece is rejected
-//! when it comes, and the last step costs little.
+//! The image's chunks are part of the replicated state until the last step. A server that installs a snapshot during a
+//! restore therefore handles the next step like all other servers. Each server also decodes the chunks as they arrive,
+//! so that a bad chunk is rejected immediately and the last step is cheap.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,14 +20,14 @@ use crate::api::{Error, Response};
 use crate::id::Index;
 use crate::protocol::Protocol;
 
-/// The limit of an image's index. A restored index raises all later ones, and there is none to spare beyond 64 bits.
+/// The upper limit for an image's index. A restore raises all later indexes, which must still fit in 64 bits.
 const MAX_INDEX: Index = Index(1 << 62);
 
 const OVERTAKEN: &str =
     "the snapshot was not restored, because another restore has completed since this one was requested";
 
-/// An image that is to replace the state of a store. Every restoration reads its image by this type, and whoever only wants to
-/// know whether one would succeed does, too.
+/// A decoder for an image that will replace the store's state. Both real restores and checks of whether a restore would
+/// succeed use this type.
 #[derive(Clone, Debug)]
 pub struct Candidate(Decoder);
 
@@ -38,23 +38,23 @@ impl Default for Candidate {
 }
 
 impl Candidate {
-    /// Reads the next bytes, which may be split anywhere.
+    /// Decodes the next bytes of the image. The input may be split at any offset.
     ///
     /// # Errors
-    /// Fails if the bytes are no continuation of the image.
+    /// Fails if the bytes are not a valid continuation of the image.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), Damaged> {
         self.0.feed(bytes)
     }
 
-    /// Refuses an image that is of a newer version of the protocol than this one.
+    /// Makes the decoder reject images from protocol versions newer than `newest`.
     pub fn limit(&mut self, newest: Protocol) {
         self.0.limit(newest);
     }
 
-    /// Returns the state once all of it was read.
+    /// Returns the decoded store after the whole image has been read.
     ///
     /// # Errors
-    /// Returns the reason why it can be that of no store.
+    /// Fails if the image is incomplete or invalid, or if its index is too large.
     pub fn finish(self) -> Result<Store, String> {
         let (_, image) = self.0.finish().map_err(|damaged| damaged.to_string())?;
         match image.visible_index() {
@@ -64,7 +64,7 @@ impl Candidate {
     }
 }
 
-/// A restoration in progress. Invariant: `candidate` has read `pieces`, in order and without an error.
+/// A restore in progress. Invariant: `candidate` has decoded all of `pieces`, in order and without an error.
 #[derive(Clone)]
 pub(super) struct Staging {
     id: Uuid,
@@ -75,24 +75,25 @@ pub(super) struct Staging {
 }
 
 impl Staging {
-    /// Returns a restoration without pieces.
+    /// Creates a restore that has no chunks yet.
     pub(super) fn new(id: Uuid, last_step: Index) -> Self {
         Self { id, pieces: OrdMap::new(), last_step, candidate: Arc::default() }
     }
 
-    /// Adds the next piece. The image may not be newer than what is `in_force`, or servers of different builds would disagree on it.
+    /// Adds the next chunk. The image must not be newer than the `active` protocol version. Otherwise servers of
+    /// different releases would disagree about whether the image is valid.
     ///
     /// # Errors
-    /// Fails if the piece is no continuation of the image.
-    pub(super) fn push(&mut self, bytes: Bytes, in_force: Protocol) -> Result<(), Damaged> {
+    /// Fails if the chunk is not a valid continuation of the image.
+    pub(super) fn push(&mut self, bytes: Bytes, active: Protocol) -> Result<(), Damaged> {
         let candidate = Arc::make_mut(&mut self.candidate);
-        candidate.limit(in_force);
+        candidate.limit(active);
         candidate.feed(&bytes)?;
         self.pieces.insert(self.pieces(), bytes);
         Ok(())
     }
 
-    /// Returns the ID of the restoration.
+    /// Returns the ID of the restore.
     pub(super) fn id(&self) -> Uuid {
         self.id
     }
@@ -102,12 +103,12 @@ impl Staging {
         self.last_step
     }
 
-    /// Returns the number of pieces.
+    /// Returns the number of chunks.
     pub(super) fn pieces(&self) -> u32 {
         u32::try_from(self.pieces.len()).unwrap_or(u32::MAX)
     }
 
-    /// Returns the pieces after this number; without one, all pieces.
+    /// Returns the chunks after `number`, or all chunks if `number` is `None`.
     pub(super) fn after(&self, number: Option<u32>) -> impl Iterator<Item = (&u32, &Bytes)> {
         after(&self.pieces, number.as_ref())
     }
@@ -117,7 +118,7 @@ impl Staging {
     }
 }
 
-/// Compares the pieces but not the candidate, whose state follows from them.
+/// Compares only the chunks, because the state of `candidate` is derived from them.
 impl PartialEq for Staging {
     fn eq(&self, other: &Self) -> bool {
         (self.id, self.last_step, &self.pieces) == (other.id, other.last_step, &other.pieces)
@@ -133,14 +134,14 @@ impl fmt::Debug for Staging {
 }
 
 impl Store {
-    /// Returns the restoration in progress: its ID, the number of its pieces, and the log index (not an index that
-    /// clients see) of its last step. One that does not move for long was abandoned, and can be aborted.
+    /// Describes the restore in progress: returns its ID, its number of chunks, and the log index (not the visible
+    /// index) of its last step. A restore that makes no progress for a long time has been abandoned and can be aborted.
     #[must_use]
     pub fn restoring(&self) -> Option<(Uuid, u32, Index)> {
         self.staging.as_ref().map(|staging| (staging.id, staging.pieces(), staging.last_step))
     }
 
-    /// Returns whether the image of the restoration in progress has key history.
+    /// Returns whether the image that is being restored contains key history.
     pub(crate) fn is_restoring_history(&self) -> bool {
         self.staging.as_ref().is_some_and(|staging| staging.candidate.0.has_history())
     }
@@ -148,7 +149,8 @@ impl Store {
     pub(super) fn apply_restore(&mut self, id: Uuid, step: Step) -> Applied {
         let mut changes = Vec::new();
         let done = match step {
-            // These are late copies of steps that were repeated. Carried out again, they would undo all writes since.
+            // This restore has already completed, so the step is a delayed duplicate from a retry. Applying the steps
+            // again would undo all writes since the restore.
             _ if self.restored == Some(id) && self.protocol >= Protocol::V9 => Ok(()),
             _ if self.protocol >= Protocol::V10 && generation_of(id).is_some_and(|seen| seen < self.restored_at) => {
                 Err(Error::Invalid(OVERTAKEN.to_owned()))
@@ -167,14 +169,14 @@ impl Store {
         let index = self.applied;
         if let Some(staging) = self.staging.as_mut().filter(|staging| staging.id == id) {
             if staging.is_last(number, &bytes) {
-                // The client retried, as the first answer was lost.
+                // The client retried because the first response was lost.
                 staging.last_step = index;
                 return Ok(());
             }
             if number > 0 && number == staging.pieces() {
                 staging.last_step = index;
                 let staged = staging.push(bytes, self.protocol);
-                return self.unless_damaged(staged);
+                return self.abort_if_damaged(staged);
             }
         }
         if number > 0 {
@@ -183,31 +185,31 @@ impl Store {
         let mut staging = Staging::new(id, index);
         let staged = staging.push(bytes, self.protocol);
         self.staging = Some(staging);
-        self.unless_damaged(staged)
+        self.abort_if_damaged(staged)
     }
 
     fn finish_restore(&mut self, id: Uuid, pieces: u32, changes: &mut Vec<StoreChange>) -> Result<(), Error> {
         let Some(staging) = self.staging.take_if(|staging| staging.id == id && staging.pieces() == pieces) else {
-            // The client retried, if the restoration has taken place already.
+            // If this restore has already completed, the step is a retry.
             return if self.restored == Some(id) { Ok(()) } else { Err(Error::RestoreInterrupted) };
         };
         let image = Arc::unwrap_or_clone(staging.candidate).finish().map_err(Error::MalformedImage)?;
-        self.become_image(id, image);
+        self.replace_with_image(id, image);
         changes.push(StoreChange::Everything);
         Ok(())
     }
 
-    /// Drops a restoration whose last piece is damaged.
-    fn unless_damaged(&mut self, staged: Result<(), Damaged>) -> Result<(), Error> {
+    /// Aborts the restore if its latest chunk is corrupt.
+    fn abort_if_damaged(&mut self, staged: Result<(), Damaged>) -> Result<(), Error> {
         staged.map_err(|damaged| {
             self.staging = None;
             malformed(damaged)
         })
     }
 
-    /// Replaces everything with the content of `image`, except the position in the log. The page of [`crate::store`]
-    /// explains what happens to the indexes.
-    fn become_image(&mut self, id: Uuid, image: Self) {
+    /// Replaces the whole state with `image`, except for the log position. [`crate::store`] explains what happens to
+    /// the indexes.
+    fn replace_with_image(&mut self, id: Uuid, image: Self) {
         let image_index = image.visible_index();
         let Self {
             applied: _,
@@ -222,7 +224,7 @@ impl Store {
             queries,
             tokens,
             autopilot,
-            // All servers know what is in force here.
+            // Keep the active version, which all servers of this cluster support.
             protocol: _,
         } = image;
         self.shift = self.shift.max(image_index.next().0.saturating_sub(self.applied.0));

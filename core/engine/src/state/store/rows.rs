@@ -1,7 +1,8 @@
-//! The rows of the table of keys, as they lie in memory.
+//! The in-memory representation of the rows of the key-value table.
 //!
-//! Most keys have a short value, no flags and no lock. Such a row is one allocation, with 36 bytes beside its key and its value,
-//! and 24 bytes in the tree. An [`Entry`] takes five times that, so one is made only for whoever reads the row.
+//! Most keys have a short value, no flags and no lock. Such a row needs one allocation. Its overhead is 36 bytes in
+//! that allocation, plus 24 bytes in the tree. An [`Entry`] has five times that overhead, so entries are created only
+//! when a row is read.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -15,11 +16,12 @@ use super::table::end_of;
 use crate::api::kv::{Entry, Key};
 use crate::id::{Index, SessionId};
 
-/// The longest value that lies beside its key. The tree finds its leaves by the keys that began them, and holds on to those
-/// after they were replaced: so they must not be large.
+/// The maximum length of a value that shares one buffer with its key. These buffers must stay small, because they can
+/// outlive their rows. The tree's inner nodes keep a copy of each leaf's original first key, even after that row is
+/// replaced.
 const PACKED_VALUE_BYTES: usize = 256;
 
-/// The length of the key, the create index and the modify index.
+/// The size of a row's header, which holds the key length, the create index and the modify index.
 const HEADER_BYTES: usize = 4 + 8 + 8;
 
 /// An [`Entry`] that borrows its key and its value.
@@ -40,12 +42,12 @@ impl<'a> Fields<'a> {
         Self { key, value, flags, create_index, modify_index, lock_index, session }
     }
 
-    /// Returns a copy of the key, which does not keep the row in memory.
+    /// Returns a copy of the key. The copy does not keep the row in memory.
     pub(super) fn owned_key(&self) -> Key {
         Key::copy_from_slice(self.key)
     }
 
-    /// Returns the entry without its value.
+    /// Returns the entry with an empty value.
     pub(super) fn without_value(&self) -> Entry {
         self.with(self.owned_key(), Bytes::new())
     }
@@ -56,7 +58,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// A header, a key and a short value, one after the other. It is ordered by the key.
+/// A header, a key and a short value in one buffer. Ordered by key.
 #[derive(Clone, Debug)]
 struct Packed(Arc<[u8]>);
 
@@ -102,7 +104,7 @@ impl PartialEq for Packed {
 
 impl Eq for Packed {}
 
-/// The fields that most rows do without.
+/// The fields that most rows do not need.
 #[derive(Debug)]
 struct Rare {
     flags: u64,
@@ -116,6 +118,7 @@ struct Rare {
 pub(super) struct Row<'a> {
     fields: Fields<'a>,
     packed: &'a Packed,
+    rare: &'a Option<Arc<Rare>>,
     long_value: Option<&'a Bytes>,
 }
 
@@ -128,8 +131,8 @@ impl<'a> Deref for Row<'a> {
 }
 
 impl<'a> Row<'a> {
-    fn of((packed, rare): (&'a Packed, &'a Option<Arc<Rare>>)) -> Self {
-        let (key, rare) = (packed.key(), rare.as_deref());
+    fn of((packed, shared): (&'a Packed, &'a Option<Arc<Rare>>)) -> Self {
+        let (key, rare) = (packed.key(), shared.as_deref());
         let long_value = rare.and_then(|rare| rare.long_value.as_ref());
         let fields = Fields {
             key,
@@ -140,10 +143,10 @@ impl<'a> Row<'a> {
             lock_index: rare.map_or(0, |rare| rare.lock_index),
             session: rare.and_then(|rare| rare.session),
         };
-        Self { fields, packed, long_value }
+        Self { fields, packed, rare: shared, long_value }
     }
 
-    /// Returns the row after its lock was released at `index` by the end of its holder's session.
+    /// Returns the row with its lock released. `index` is the index at which the holder's session ended.
     pub(super) fn released(self, index: Index) -> Self {
         Self { fields: Fields { session: None, modify_index: index, ..self.fields }, ..self }
     }
@@ -157,7 +160,51 @@ impl<'a> Row<'a> {
     }
 }
 
-/// All rows, in the byte order of their keys. A clone costs O(1).
+/// A row that is kept outside the table, such as an earlier version of a key.
+#[derive(Clone, Debug)]
+pub(super) struct OwnedRow(Packed, Option<Arc<Rare>>);
+
+impl OwnedRow {
+    /// Creates a row with these fields. `long_value` holds the value if it is too long to share a buffer with the key.
+    fn new(fields: Fields<'_>, long_value: Option<Bytes>) -> Self {
+        let Fields { flags, lock_index, session, .. } = fields;
+        let packed = Packed::new(&fields, if long_value.is_some() { &[] } else { fields.value });
+        let is_plain = (flags, lock_index, session) == (0, 0, None) && long_value.is_none();
+        Self(packed, (!is_plain).then(|| Arc::new(Rare { flags, lock_index, session, long_value })))
+    }
+
+    /// Returns a row with a copy of these fields.
+    pub(super) fn copy_of(fields: Fields<'_>) -> Self {
+        Self::new(fields, (fields.value.len() > PACKED_VALUE_BYTES).then(|| Bytes::copy_from_slice(fields.value)))
+    }
+
+    pub(super) fn row(&self) -> Row<'_> {
+        Row::of((&self.0, &self.1))
+    }
+}
+
+/// The result shares the row's memory. Only a [released](Row::released) row is copied, because it differs from the
+/// stored row.
+impl From<Row<'_>> for OwnedRow {
+    fn from(row: Row<'_>) -> Self {
+        let holder = row.rare.as_ref().and_then(|rare| rare.session);
+        if row.session == holder {
+            Self(row.packed.clone(), row.rare.clone())
+        } else {
+            Self::new(row.fields, row.long_value.cloned())
+        }
+    }
+}
+
+impl PartialEq for OwnedRow {
+    fn eq(&self, other: &Self) -> bool {
+        self.row().fields == other.row().fields
+    }
+}
+
+impl Eq for OwnedRow {}
+
+/// All rows, in the byte order of their keys. Cloning is O(1).
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rows(OrdMap<Packed, Option<Arc<Rare>>>);
 
@@ -176,24 +223,31 @@ impl Rows {
         self.0.get_key_value(key).map(Row::of)
     }
 
-    /// Returns the rows after a key; without one, all rows. Finds the first in O(log n).
+    /// Returns the rows after `key`, or all rows if `key` is `None`. Seeking takes O(log n).
     pub(super) fn after<'a>(&'a self, key: Option<&[u8]>) -> impl Iterator<Item = Row<'a>> + use<'a> {
         self.between(key.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)
     }
 
-    /// Returns the rows whose keys begin with `prefix`. Finds the first and the last in O(log n).
+    /// Returns the rows whose keys begin with `prefix`. Finding both ends of the range takes O(log n).
     pub(super) fn under<'a>(&'a self, prefix: &[u8]) -> impl Iterator<Item = Row<'a>> + use<'a> {
         self.between(Bound::Included(prefix), end_of(prefix).as_ref().map(Vec::as_slice))
     }
 
-    /// Returns whether at least so many keys begin with `prefix`, without a look at them.
+    /// Returns whether at least `count` keys begin with `prefix`, without decoding the rows.
     pub(super) fn has(&self, prefix: &[u8], count: usize) -> bool {
         let end = end_of(prefix);
         let mut rows = self.0.range::<_, [u8]>((Bound::Included(prefix), end.as_ref().map(Vec::as_slice)));
         count == 0 || rows.nth(count - 1).is_some()
     }
 
-    /// Returns the rows whose keys lie between two bounds.
+    /// Returns the lock holder of each row whose key begins with `prefix`. This reads neither keys nor values, which
+    /// saves a cache miss for each row.
+    pub(super) fn holders_under<'a>(&'a self, prefix: &[u8]) -> impl Iterator<Item = Option<SessionId>> + use<'a> {
+        let rows = self.0.range::<_, [u8]>((Bound::Included(prefix), end_of(prefix).as_ref().map(Vec::as_slice)));
+        rows.map(|(_, rare)| rare.as_ref().and_then(|rare| rare.session))
+    }
+
+    /// Returns the rows whose keys are between two bounds.
     pub(super) fn between<'a>(
         &'a self,
         from: Bound<&[u8]>,
@@ -202,7 +256,8 @@ impl Rows {
         self.0.range::<_, [u8]>((from, to)).map(Row::of)
     }
 
-    /// Adds a row, or replaces that of its key. Its bytes are copied: those of a command or a snapshot may be part of much more.
+    /// Inserts or replaces a row. The bytes are copied, because they may be slices of a much larger command or snapshot
+    /// buffer.
     pub(super) fn insert(&mut self, fields: Fields<'_>) {
         let long_value = (fields.value.len() > PACKED_VALUE_BYTES).then(|| Bytes::copy_from_slice(fields.value));
         self.put(fields, long_value);
@@ -219,10 +274,8 @@ impl Rows {
     }
 
     fn put(&mut self, fields: Fields<'_>, long_value: Option<Bytes>) {
-        let Fields { flags, lock_index, session, .. } = fields;
-        let packed = Packed::new(&fields, if long_value.is_some() { &[] } else { fields.value });
-        let is_plain = (flags, lock_index, session) == (0, 0, None) && long_value.is_none();
-        self.0.insert(packed, (!is_plain).then(|| Arc::new(Rare { flags, lock_index, session, long_value })));
+        let OwnedRow(packed, rare) = OwnedRow::new(fields, long_value);
+        self.0.insert(packed, rare);
     }
 
     pub(super) fn remove(&mut self, key: &[u8]) {
@@ -259,7 +312,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn rows_give_back_the_entries(changes in vec((entry(), 0..5), 1..60)) {
+        fn rows_match_a_map_of_entries(changes in vec((entry(), 0..5), 1..60)) {
             let (mut rows, mut model) = (Rows::default(), BTreeMap::<Key, Entry>::new());
             for (entry, change) in changes {
                 let (key, index) = (entry.key.clone(), entry.modify_index);
@@ -287,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_differ_by_more_than_their_keys() {
+    fn rows_equality_compares_values() {
         let with = |value| {
             let (create_index, modify_index, mut rows) = (Index(1), Index(1), Rows::default());
             rows.insert(Fields {

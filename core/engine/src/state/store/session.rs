@@ -1,9 +1,10 @@
 //! The table of sessions. `kv.rs` and `lock.rs` handle their locks.
 //!
-//! A session never changes: it is created and destroyed. So the result of a query changes only when one of its sessions
-//! is. The client always gets the index of the last change of any session, as in Consul; whether a blocked query wakes
-//! depends on the sessions that it reads. For an empty result, that is the last change of any session too, so no
-//! tombstones are needed: the index cannot go back, and it is safe to wake once too often.
+//! Sessions are immutable, so a query's result changes only when one of its sessions is created or destroyed. As in
+//! Consul, the client always gets the table's index, which is the index of the last change to any session. A blocked
+//! query with a non-empty result wakes only for the sessions that it reads. A blocked query with an empty result waits
+//! on the table's index instead. That index never decreases, and a spurious wakeup is harmless, so the table needs no
+//! tombstones.
 
 use std::sync::Arc;
 
@@ -29,7 +30,7 @@ pub enum SessionTopic {
 }
 
 impl SessionTopic {
-    /// Returns the topic of a query; `None` if the request is a write, or names no session at all.
+    /// Returns the topic of a query, or `None` if the request is a write or has an invalid session ID.
     #[must_use]
     pub fn of(request: &Request) -> Option<Self> {
         match request {
@@ -46,11 +47,11 @@ impl SessionTopic {
     }
 }
 
-/// The sessions of a node, of which there is at least one.
+/// The sessions of one node. Never empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct NodeSessions {
     ids: OrdSet<SessionId>,
-    /// The index at which a session of the node was last created or destroyed.
+    /// The last index at which one of the node's sessions was created or destroyed.
     changed: Index,
 }
 
@@ -59,8 +60,8 @@ type Path = (Name, Name);
 
 /// The table of sessions. Invariants:
 ///
-/// - `by_node` and `by_check` hold every session by its node and by each of its checks, and nothing else;
-/// - for each session `1 <= create_index <= changed of its node <= changed`.
+/// - `by_node` and `by_check` index exactly the existing sessions, by their node and by each of their checks.
+/// - For each session, `1 <= create_index <= changed of its node <= changed`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Sessions {
     by_id: OrdMap<SessionId, Arc<Session>>,
@@ -81,12 +82,12 @@ impl Sessions {
         self.by_id.get(&session)
     }
 
-    /// Returns all sessions by ID.
+    /// Returns all sessions, sorted by ID.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<Session>> {
         self.by_id.values()
     }
 
-    /// Returns the index at which any session was last created or destroyed; 0 if there never was one.
+    /// Returns the index at which any session was last created or destroyed, or 0 if there never was a session.
     pub(super) fn changed(&self) -> Index {
         self.changed
     }
@@ -101,7 +102,7 @@ impl Sessions {
         precise.unwrap_or(self.changed)
     }
 
-    /// Returns the sessions under a topic by ID.
+    /// Returns the sessions that a topic covers, sorted by ID.
     pub(super) fn find(&self, topic: &SessionTopic) -> Response {
         Response::Sessions(Read::new(match topic {
             SessionTopic::All => self.by_id.values().cloned().collect(),
@@ -110,17 +111,17 @@ impl Sessions {
         }))
     }
 
-    /// Returns the sessions of a node by ID.
+    /// Returns the IDs of a node's sessions, in order.
     pub(super) fn of_node(&self, name: &Name) -> impl Iterator<Item = SessionId> {
         self.by_node.get(name).into_iter().flat_map(|node| node.ids.iter().copied())
     }
 
-    /// Returns the sessions that depend on a check by ID.
+    /// Returns the IDs of the sessions that depend on a check, in order.
     pub(super) fn of_check(&self, path: &Path) -> impl Iterator<Item = SessionId> {
         self.by_check.get(path).into_iter().flatten().copied()
     }
 
-    /// Adds a session as of `index`.
+    /// Adds a session at `index`.
     pub(super) fn insert(&mut self, index: Index, mut session: Session) {
         session.create_index = index;
         self.changed = index;
@@ -140,7 +141,7 @@ impl Sessions {
         node
     }
 
-    /// Removes a session as of `index`.
+    /// Removes a session at `index`.
     pub(super) fn remove(&mut self, index: Index, id: SessionId) -> Option<Arc<Session>> {
         let session = self.by_id.remove(&id)?;
         self.changed = index;
@@ -163,23 +164,22 @@ impl Sessions {
         Some(session)
     }
 
-    /// Returns the sessions after a restoration at `index`, which changes all of them.
+    /// Returns the table after a restore at `index`. A restore counts as a change to every session.
     pub(super) fn restored(self, index: Index) -> Self {
         Self { changed: index, ..self }
     }
 
-    /// Returns the sessions after this ID, by ID; without one, all sessions. Finds the first in O(log n).
+    /// Returns the sessions in ID order, starting after `id` if given. Seeking takes O(log n).
     pub(super) fn after(&self, id: Option<SessionId>) -> impl Iterator<Item = (&SessionId, &Arc<Session>)> {
         after(&self.by_id, id.as_ref())
     }
 
-    /// Returns the index of the last change of each node's sessions, for the nodes after this one; without one, for all
-    /// nodes.
+    /// Returns each node with the index at which its sessions last changed. Starts after the node `name`, if given.
     pub(super) fn node_changes_after(&self, name: Option<&Name>) -> impl Iterator<Item = (&Name, Index)> {
         after(&self.by_node, name).map(|(name, node)| (name, node.changed))
     }
 
-    /// Adds a session from an image. Sessions must come by ID.
+    /// Adds a session from an image. Sessions must be loaded in ID order.
     pub(super) fn load(&mut self, session: Session) -> Result<(), &'static str> {
         if self.by_id.get_max().is_some_and(|(last, _)| *last >= session.id) {
             return Err("sessions are out of order");
@@ -194,7 +194,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Sets the index of the last change of any session from an image. All sessions must be loaded before.
+    /// Sets the table's change index from an image. All sessions must be loaded first.
     pub(super) fn load_changed(&mut self, changed: Index) -> Result<(), &'static str> {
         if changed < self.changed {
             return Err("a session has a higher index than the session table");
@@ -203,7 +203,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Sets the index of the last change of a node's sessions from an image. All sessions must be loaded before.
+    /// Loads from an image the index at which a node's sessions last changed. All sessions must be loaded first.
     pub(super) fn load_node_changed(&mut self, name: &Name, changed: Index) -> Result<(), &'static str> {
         let limit = self.changed;
         let node = self.by_node.get_mut(name).filter(|node| (node.changed..=limit).contains(&changed));

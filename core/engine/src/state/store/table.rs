@@ -1,4 +1,4 @@
-//! Functions for tables that are ordered maps.
+//! Range and merge helpers for the store's tables, which are ordered maps.
 
 use std::ops::Bound;
 
@@ -6,8 +6,8 @@ use imbl::OrdMap;
 
 use crate::api::kv::Key;
 
-/// Returns the rows whose keys begin with `prefix`, in byte order. Finds the first and the last in O(log n), and looks at no key
-/// between them.
+/// Returns the rows whose keys begin with `prefix`, in byte order. Finding both ends of the range takes O(log n). The
+/// keys inside the range are not compared with the prefix.
 pub(super) fn under<'a, V: Clone>(
     rows: &'a OrdMap<Key, V>,
     prefix: &[u8],
@@ -15,8 +15,8 @@ pub(super) fn under<'a, V: Clone>(
     rows.range::<_, [u8]>((Bound::Included(prefix), end_of(prefix).as_ref().map(Vec::as_slice)))
 }
 
-/// Returns the end of the keys that begin with `prefix`: the prefix without the highest bytes at its end, the last byte of which is
-/// one higher.
+/// Returns the upper bound of the keys that begin with `prefix`. To compute the bound, this function strips trailing
+/// `0xff` bytes from the prefix and increments the last remaining byte.
 pub(super) fn end_of(prefix: &[u8]) -> Bound<Vec<u8>> {
     prefix.iter().rposition(|byte| *byte < u8::MAX).map_or(Bound::Unbounded, |last| {
         let mut end = prefix[..=last].to_vec();
@@ -25,7 +25,7 @@ pub(super) fn end_of(prefix: &[u8]) -> Bound<Vec<u8>> {
     })
 }
 
-/// Returns the rows after `key` in order; without one, all rows. Finds the first in O(log n).
+/// Returns the rows after `key` in order, or all rows if `key` is `None`. Seeking takes O(log n).
 pub(super) fn after<'a, K: Ord + Clone, V: Clone>(
     rows: &'a OrdMap<K, V>,
     key: Option<&K>,
@@ -33,7 +33,7 @@ pub(super) fn after<'a, K: Ord + Clone, V: Clone>(
     rows.range::<_, K>((key.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
 }
 
-/// Returns the rows of two sources in order, each of which has its rows in order, and none of the other's.
+/// Merges two sorted iterators that have no keys in common into one sorted iterator.
 pub(super) fn merge<K: Ord, V>(
     one: impl Iterator<Item = (K, V)>,
     other: impl Iterator<Item = (K, V)>,

@@ -1,12 +1,13 @@
-//! Tombstones of deleted rows, which keep indexes from going back.
+//! Tombstones of deleted rows, which keep query indexes from decreasing.
 //!
-//! The index of a list is the highest of its rows. If the newest row were deleted without a tombstone, the index would
-//! fall back to that of an older row: a client that waits with the last index it got would miss the deletion, and the
-//! next change could even have an index that the client has seen.
+//! The index of a list is the highest index of its rows. If the newest row were deleted without a tombstone, the list's
+//! index would fall back to that of an older row. A client that waits at its last index would then miss the deletion,
+//! and the next change could even have an index that the client has already seen.
 //!
-//! Old tombstones are reaped. Only the index of the newest reaped one is kept, the floor: any result may have lost a
-//! row as late as that. Reaping many takes a while, so it is done in two steps: from the first on they count as gone
-//! ([`Tombstones::expire`]), and [`Tombstones::sweep`] removes them.
+//! Old tombstones are reaped. The table then keeps only the index of the newest reaped tombstone, which is called the
+//! *floor*. A query must assume that one of its rows may have been deleted as late as the floor. Reaping many
+//! tombstones is slow, so it has two steps. [`Tombstones::expire`] marks them as reaped, and [`Tombstones::sweep`]
+//! removes them later.
 
 use std::ops::Bound;
 
@@ -18,9 +19,9 @@ use crate::id::Index;
 
 /// The tombstones of one table. Invariants:
 ///
-/// - `by_key` and `by_index` hold the same pairs;
-/// - a key with a tombstone is not in the table;
-/// - so many indexes as `expired` says are not above `floor`, and count for nothing.
+/// - `by_key` and `by_index` hold the same pairs.
+/// - A key with a tombstone is not in the table.
+/// - Exactly `expired` tombstones are at or below `floor`. They are reaped and only await removal.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tombstones {
     by_key: OrdMap<Key, Index>,
@@ -30,22 +31,22 @@ pub(super) struct Tombstones {
 }
 
 impl Tombstones {
-    /// Returns an empty set whose tombstones up to `floor` were reaped.
+    /// Creates an empty set in which all tombstones up to `floor` count as reaped.
     pub(super) fn above(floor: Index) -> Self {
         Self { floor, ..Self::default() }
     }
 
-    /// Returns the index of the newest reaped tombstone; 0 if there was none.
+    /// Returns the index of the newest reaped tombstone, or 0 if none was reaped.
     pub(super) fn floor(&self) -> Index {
         self.floor
     }
 
-    /// Returns the tombstones after this key, by key; without one, all of them. Finds the first in O(log n).
+    /// Returns the tombstones in key order, starting after `key` if given. Seeking takes O(log n).
     pub(super) fn after(&self, key: Option<&Key>) -> impl Iterator<Item = (&Key, &Index)> {
         after(&self.by_key, key).filter(|(_, index)| **index > self.floor)
     }
 
-    /// Returns the tombstones between two bounds, by key. Reaped tombstones are included until they are swept.
+    /// Returns the tombstones between two bounds, in key order. Reaped tombstones are included until they are swept.
     pub(super) fn between<'a>(
         &'a self,
         from: Bound<&[u8]>,
@@ -54,12 +55,12 @@ impl Tombstones {
         self.by_key.range::<_, [u8]>((from, to))
     }
 
-    /// Returns the tombstones that are newer than `index`, the oldest first. Finds the first in O(log n).
+    /// Returns the tombstones that are newer than `index`, oldest first. Seeking takes O(log n).
     pub(super) fn since(&self, index: Index) -> impl Iterator<Item = (Index, &Key)> + use<'_> {
         self.by_index.range((index.max(self.floor).next(), Key::new())..).map(|(index, key)| (*index, key))
     }
 
-    /// Records that `key` was deleted at `index`, unless that is reaped already.
+    /// Records that `key` was deleted at `index`. Does nothing if the tombstones up to that index are already reaped.
     pub(super) fn insert(&mut self, key: Key, index: Index) {
         if index <= self.floor {
             return;
@@ -69,9 +70,10 @@ impl Tombstones {
         self.by_index.insert((index, key));
     }
 
-    /// Removes the tombstone of `key`, which exists again: its own index is higher.
+    /// Removes the tombstone of a recreated key. The tombstone is no longer needed, because the new row has a higher
+    /// index.
     pub(super) fn remove(&mut self, key: &Key) {
-        // Most keys that are put were never deleted; checking first avoids copying a path.
+        // Most written keys have no tombstone. Checking first avoids copying a path of the tree.
         if let Some(&index) = self.by_key.get(key) {
             self.by_key.remove(key);
             self.by_index.remove(&(index, key.clone()));
@@ -79,18 +81,18 @@ impl Tombstones {
         }
     }
 
-    /// Returns the last index at which `key`, which is not in the table, may have been deleted.
+    /// Returns the last index at which `key` may have been deleted. The key must not be in the table.
     pub(super) fn of(&self, key: &[u8]) -> Index {
         self.by_key.get(key).copied().unwrap_or(self.floor).max(self.floor)
     }
 
-    /// Returns the last index at which a key that begins with `prefix` may have been deleted, or `known` if that is
-    /// higher.
+    /// Returns the last index at which any key under `prefix` may have been deleted. Returns `known` instead if `known`
+    /// is higher.
     ///
-    /// Two searches run side by side, and the first to end decides: through all tombstones below the prefix, and
-    /// through the tombstones of the whole table from the newest on. The first is short if little was deleted below the
-    /// prefix, the second if something was only recently (a queue's entries come and go under one prefix, and leave a
-    /// tombstone each).
+    /// Two searches run in lockstep, and the first to finish gives the result. The first search scans the tombstones
+    /// under the prefix, and is fast if few keys were deleted there. The second search scans all tombstones from newest
+    /// to oldest, and is fast if a key under the prefix was deleted recently. The second case is typical of a queue:
+    /// its entries share a prefix, and each entry leaves a tombstone.
     pub(super) fn latest_under(&self, prefix: &[u8], known: Index) -> Index {
         let mut latest = known.max(self.floor);
         let below = under(&self.by_key, prefix);
@@ -112,8 +114,9 @@ impl Tombstones {
         self.sweep(usize::MAX);
     }
 
-    /// Reaps them as [`reap`](Self::reap) does, but leaves their removal to [`sweep`](Self::sweep). `other` is the index of
-    /// a deletion up to `up_to` that has no tombstone yet.
+    /// Reaps tombstones like [`reap`](Self::reap), but leaves their removal to [`sweep`](Self::sweep). `other` is the
+    /// index of a pending deletion, which has no tombstone yet. That index is at most `up_to`, and also raises the
+    /// floor.
     pub(super) fn expire(&mut self, up_to: Index, other: Option<Index>) {
         let reaped = || self.by_index.range(..(up_to.max(self.floor).next(), Key::new()));
         let newest = reaped().next_back().map(|(index, _)| *index);
@@ -121,7 +124,7 @@ impl Tombstones {
         self.floor = self.floor.max(newest.max(other).unwrap_or_default());
     }
 
-    /// Removes at most `limit` tombstones that were reaped. Returns how many.
+    /// Removes at most `limit` reaped tombstones, and returns the number removed.
     pub(super) fn sweep(&mut self, limit: usize) -> usize {
         let swept = self.expired.min(limit);
         for _ in 0..swept {
@@ -132,7 +135,7 @@ impl Tombstones {
         swept
     }
 
-    /// Returns whether all that was reaped is removed.
+    /// Returns whether all reaped tombstones have been removed.
     pub(super) fn is_swept(&self) -> bool {
         self.expired == 0
     }
@@ -161,7 +164,7 @@ mod tests {
         Key::from_static(text.as_bytes())
     }
 
-    fn buried(keys: &[(&'static str, u64)]) -> Tombstones {
+    fn tombstones_of(keys: &[(&'static str, u64)]) -> Tombstones {
         let mut tombstones = Tombstones::default();
         for (text, index) in keys {
             tombstones.insert(key(text), Index(*index));
@@ -171,7 +174,7 @@ mod tests {
 
     #[test]
     fn latest_under_prefix_matches_both_searches() {
-        let tombstones = buried(&[("a/1", 9), ("a/2", 3), ("a/3", 7), ("b/1", 4), ("c/1", 12), ("c/2", 11)]);
+        let tombstones = tombstones_of(&[("a/1", 9), ("a/2", 3), ("a/3", 7), ("b/1", 4), ("c/1", 12), ("c/2", 11)]);
         for (prefix, latest) in [("", 12), ("a/", 9), ("a/2", 3), ("b/", 4), ("c", 12), ("c/2", 11), ("d", 0)] {
             assert_eq!(tombstones.latest_under(prefix.as_bytes(), Index(0)), Index(latest), "{prefix}");
             assert_eq!(tombstones.latest_under(prefix.as_bytes(), Index(10)), Index(latest.max(10)), "{prefix}");
@@ -180,14 +183,14 @@ mod tests {
 
     #[test]
     fn reaping_leaves_the_floor() {
-        let mut tombstones = buried(&[("a", 3), ("b", 5), ("c", 5), ("d", 8)]);
+        let mut tombstones = tombstones_of(&[("a", 3), ("b", 5), ("c", 5), ("d", 8)]);
         assert_eq!(tombstones.oldest(), Some(Index(3)));
         tombstones.reap(Index(7));
-        assert_eq!(tombstones, Tombstones { floor: Index(5), ..buried(&[("d", 8)]) });
+        assert_eq!(tombstones, Tombstones { floor: Index(5), ..tombstones_of(&[("d", 8)]) });
         assert_eq!(tombstones.of(b"a"), Index(5));
         assert_eq!(tombstones.of(b"never"), Index(5));
         assert_eq!(tombstones.of(b"d"), Index(8));
-        // An index from the future reaps all and claims no deletion that did not happen.
+        // A future index reaps all tombstones, but the floor rises only to the last actual deletion.
         tombstones.reap(Index(u64::MAX));
         assert_eq!(tombstones, Tombstones { floor: Index(8), ..Tombstones::default() });
         assert_eq!((tombstones.len(), tombstones.oldest()), (0, None));
@@ -195,10 +198,10 @@ mod tests {
 
     #[test]
     fn recreated_key_has_no_tombstone() {
-        let mut tombstones = buried(&[("a", 3), ("b", 3)]);
+        let mut tombstones = tombstones_of(&[("a", 3), ("b", 3)]);
         tombstones.remove(&key("a"));
         tombstones.remove(&key("never"));
-        assert_eq!(tombstones, buried(&[("b", 3)]));
+        assert_eq!(tombstones, tombstones_of(&[("b", 3)]));
         tombstones.remove(&key("b"));
         assert_eq!(tombstones, Tombstones::default());
     }

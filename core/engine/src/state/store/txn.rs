@@ -1,11 +1,14 @@
-//! Transactions: several operations on keys and the catalog at one index, all of them or none.
+//! Transactions: several operations on keys and the catalog that are applied atomically at one index.
 //!
-//! They run on clones of both, which cost nothing and replace them only if no operation failed. All
-//! operations run in any case, each on the result of those before it, so that every error is reported.
+//! A transaction runs on cheap clones of the key-value table and the catalog. The clones replace the originals only if
+//! no operation fails. Each operation sees the effects of the earlier ones. All operations run even after a failure, so
+//! that every error is reported.
 //!
-//! The store alone decides whether a transaction takes place, with one exception: what is invalid whatever the store
-//! holds, and what only clocks know, a lock delay, keeps a transaction out of the log altogether ([`prepare`]), as in
-//! Consul.
+//! The store decides whether a transaction commits, with two exceptions. As in Consul, [`prepare`] rejects the
+//! following transactions before they reach the log:
+//!
+//! - A transaction that is invalid regardless of the store's state.
+//! - A transaction that hits a lock delay, because evaluating a delay requires a clock.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -29,15 +32,15 @@ use crate::protocol::Protocol;
 /// The maximum size of a transaction's results in bytes. An operation that would exceed it fails.
 const MAX_RESULT_BYTES: usize = 32 << 20;
 
-/// The maximum size of an entry in the results without its key and value, in bytes.
+/// The maximum overhead of one entry in the results, in bytes. This excludes the entry's key and value.
 const ENTRY_BYTES: usize = 128;
 
-/// An operation of a transaction, as the log has it.
+/// A transaction operation in the form that the log stores.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
-    /// Writes as the command alone would; fails if its condition does not hold.
+    /// Applies a write command, and fails if the command's condition does not hold.
     Write(kv::Command),
-    /// Reads a key; fails if it does not exist.
+    /// Reads a key, and fails if it does not exist.
     Get(Key),
     /// Reads all keys with a prefix.
     GetTree(Key),
@@ -48,27 +51,28 @@ pub enum Op {
         /// The expected modify index.
         index: Index,
     },
-    /// Fails unless this session holds the key's lock; an empty text stands for nobody.
+    /// Fails unless this session holds the key's lock. An empty string requires that the key is unlocked.
     CheckSession {
         /// The key.
         key: Key,
-        /// The expected holder, as the client wrote it.
+        /// The expected holder's ID, as sent by the client.
         session: String,
     },
     /// Fails if the key exists.
     CheckNotExists(Key),
     /// Fails with this error.
     Refused(String),
-    /// Reads or changes a record of the catalog.
+    /// Reads or changes a catalog record.
     Catalog(CatalogOp),
     /// Reads a key, or an empty entry if the key does not exist.
     GetOrEmpty(Key),
 }
 
-/// Converts the operations of a transaction for the log. `lock` returns the mode of a put that acquires the lock for a
-/// session; `None` during a lock delay.
+/// Converts the operations of a transaction to the form that the log stores. `lock` is called for each attempt to lock
+/// a key. It returns the put mode to use, or `None` if the key has a lock delay.
 ///
-/// Returns the errors of all operations that cannot take place whatever the store holds, or not yet.
+/// An operation fails here if it is invalid regardless of the store's state, or if it hits a lock delay. The result
+/// then has one error for each failed operation.
 pub fn prepare(ops: &[txn::Op], lock: impl Fn(&Key, SessionId) -> Option<Mode>) -> Result<Vec<Op>, Vec<OpError>> {
     let (mut prepared, mut faults) = (Vec::with_capacity(ops.len()), Vec::new());
     for (position, op) in ops.iter().enumerate() {
@@ -113,7 +117,7 @@ fn prepare_kv(op: &KvOp, lock: impl Fn(&Key, SessionId) -> Option<Mode>) -> Resu
             },
         },
         Verb::Unlock => match SessionId::parse(session) {
-            // Whatever holds the key, it is not this session.
+            // An invalid session ID cannot hold the lock.
             None => Ok(Op::Refused(reason(&key, false, Refusal::NotHeld))),
             Some(session) => put(key, Mode::Unlock(session)),
         },
@@ -122,7 +126,7 @@ fn prepare_kv(op: &KvOp, lock: impl Fn(&Key, SessionId) -> Option<Mode>) -> Resu
         Verb::GetTree => Ok(Op::GetTree(key)),
         Verb::CheckIndex => Ok(Op::CheckIndex { key, index: *index }),
         Verb::CheckSession => {
-            // It is compared with the text of the holder's ID, which is in small letters.
+            // Normalize the ID, because it is compared with the holder's lowercase ID.
             let session = SessionId::parse(session).map_or_else(|| session.clone(), |session| session.to_string());
             Ok(Op::CheckSession { key, session })
         }
@@ -145,7 +149,7 @@ impl Store {
             written.flat_map(|node| self.sessions.of_node(&node).collect::<Vec<_>>()).collect();
         let deletes_by_id =
             |op: &Op| matches!(op, Op::Catalog(op) if op.verb != CatalogVerb::Get && op.record.node().is_empty());
-        // Earlier protocols leave the sessions of a node that is deleted by its ID.
+        // Earlier protocol versions do not end the sessions of a node that is deleted by its ID.
         if self.protocol >= Protocol::V10 && ops.iter().any(deletes_by_id) {
             affected.extend(self.sessions.iter().map(|session| session.id));
         }
@@ -164,7 +168,7 @@ impl Store {
         Applied { response: Ok(Response::Txn(outcome)), touched: changes }
     }
 
-    /// Returns the answer to a transaction that only reads; `None` if it writes. It never blocks.
+    /// Answers a read-only transaction, which never blocks. Returns `None` if the transaction writes.
     pub(super) fn query_txn(&self, request: &txn::Request) -> Option<QueryResult> {
         if !request.is_read_only() {
             return None;
@@ -180,11 +184,11 @@ impl Store {
     }
 }
 
-/// The store as a running transaction has changed it.
+/// The working copy of the store that a running transaction modifies.
 struct Draft<'a> {
     table: Table,
     catalog: Catalog,
-    in_force: Protocol,
+    active_protocol: Protocol,
     sessions: &'a Sessions,
     index: Index,
     changes: Vec<StoreChange>,
@@ -197,7 +201,7 @@ impl<'a> Draft<'a> {
         Self {
             table: store.kv.clone(),
             catalog: store.catalog.clone(),
-            in_force: store.protocol,
+            active_protocol: store.protocol,
             sessions: &store.sessions,
             index,
             changes: Vec::new(),
@@ -210,7 +214,7 @@ impl<'a> Draft<'a> {
     fn run(&mut self, ops: Vec<Op>) -> Outcome {
         let mut faults = Vec::new();
         for (position, op) in ops.into_iter().enumerate() {
-            if let Err(what) = self.one(op) {
+            if let Err(what) = self.run_op(op) {
                 faults.push(OpError { op: position, what });
             }
         }
@@ -218,7 +222,7 @@ impl<'a> Draft<'a> {
         Outcome { results: if faults.is_empty() { results } else { Vec::new() }, faults, read: None }
     }
 
-    fn one(&mut self, op: Op) -> Result<(), String> {
+    fn run_op(&mut self, op: Op) -> Result<(), String> {
         match op {
             Op::Write(command) => self.write(command),
             Op::Get(key) => {
@@ -265,7 +269,7 @@ impl<'a> Draft<'a> {
             },
             Op::Refused(what) => Err(what),
             Op::Catalog(CatalogOp { verb, record }) => {
-                match self.catalog.operate(self.index, &verb, &record, self.in_force, &mut self.topics)? {
+                match self.catalog.operate(self.index, &verb, &record, self.active_protocol, &mut self.topics)? {
                     Some(record) => self.results.push(OpResult::Catalog(record)),
                     None => Ok(()),
                 }
@@ -286,7 +290,7 @@ impl<'a> Draft<'a> {
     }
 }
 
-/// The results of the operations, within [`MAX_RESULT_BYTES`].
+/// The results of a transaction's operations, limited to [`MAX_RESULT_BYTES`].
 #[derive(Debug, Default)]
 struct Results {
     list: Vec<OpResult>,
@@ -298,12 +302,12 @@ impl Results {
         self.push(OpResult::Kv { entry: Arc::new(row.entry()), with_value: true })
     }
 
-    /// Adds an entry without its value, which is not even copied.
+    /// Adds an entry without copying its value.
     fn add_without_value(&mut self, entry: &Fields<'_>) -> Result<(), String> {
         self.push(OpResult::Kv { entry: Arc::new(entry.without_value()), with_value: false })
     }
 
-    /// Adds the entry that stands for a missing key.
+    /// Adds an empty entry for a missing key.
     fn add_empty(&mut self, key: Key) -> Result<(), String> {
         let entry = Entry {
             key,
@@ -330,7 +334,7 @@ impl Results {
     }
 }
 
-/// Returns the error of an operation, in Consul's words.
+/// Returns Consul's error text for a rejected operation.
 fn reason(key: &[u8], deletes: bool, refusal: Refusal) -> String {
     let quoted_key = quoted(key);
     match refusal {
@@ -345,7 +349,7 @@ fn reason(key: &[u8], deletes: bool, refusal: Refusal) -> String {
     }
 }
 
-/// Returns a text in double quotes as Go shows it; invalid UTF-8 is shown byte by byte.
+/// Quotes a string as Go does. Invalid UTF-8 is escaped byte by byte.
 fn quoted(text: &[u8]) -> String {
     let mut quoted_key = String::with_capacity(text.len() + 2);
     quoted_key.push('"');

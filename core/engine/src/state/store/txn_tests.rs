@@ -1,4 +1,4 @@
-//! Transactions against a model that is a plain map and copies all of it, and by hand.
+//! Directed tests of transactions, and a property test against a model that is a plain map.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ const A: SessionId = SessionId(Uuid::from_u128(0xa));
 const B: SessionId = SessionId(Uuid::from_u128(0xb));
 const GONE: SessionId = SessionId(Uuid::from_u128(0xdead));
 
-/// A store in which the sessions `A` and `B` exist, and whose next index is 11.
+/// Returns a store with the sessions `A` and `B`. Its next index is 11.
 fn store() -> Store {
     let mut store = Store::default();
     for id in [A, B] {
@@ -53,7 +53,7 @@ fn on_keys(ops: &[KvOp]) -> Vec<txn::Op> {
     ops.iter().cloned().map(txn::Op::from).collect()
 }
 
-/// Applies a transaction whose judge has seen everything up to now.
+/// Applies a transaction as if its proposer knew of all current lock delays.
 fn transact(store: &mut Store, ops: &[KvOp]) -> (Outcome, Vec<StoreChange>) {
     let judged_at = store.visible_index();
     let ops = prepare(&on_keys(ops), |_, session| Some(Mode::Lock { session, judged_at }));
@@ -82,7 +82,7 @@ fn failed(store: &mut Store, ops: &[KvOp]) -> Vec<String> {
 }
 
 #[test]
-fn txn_errors_are_consuls() {
+fn txn_errors_match_consul() {
     let mut s = store();
     transact(&mut s, &[set("k", "v"), of_session(Verb::Lock, "held", A)]);
     let lock = |key, session| of_session(Verb::Lock, key, session);
@@ -128,7 +128,7 @@ fn txn_errors_are_consuls() {
 }
 
 #[test]
-fn holder_of_a_lock_is_found_however_its_id_is_written() {
+fn check_session_ignores_the_case_of_the_id() {
     let mut s = store();
     let id = "00000000-0000-0000-0000-00000000000A";
     let ops = [of_session(Verb::Lock, "held", A), KvOp { session: id.to_owned(), ..op(Verb::CheckSession, "held") }];
@@ -245,10 +245,10 @@ fn read_only_txn_is_a_query() {
     assert_eq!(read(vec![op(Verb::Get, "a"), op(Verb::Delete, "a")]), None);
 }
 
-/// The keys as a plain map: value, create index, modify index and holder.
+/// The model: a map from each key to its value, create index, modify index and holder.
 type Plain = BTreeMap<String, (Bytes, Index, Index, Option<SessionId>)>;
 
-/// What one operation does to a plain map; `None` if it fails.
+/// Applies one operation to the model. Returns `None` if the operation fails.
 fn play(map: &mut Plain, index: Index, op: &KvOp) -> Option<()> {
     let key = String::from_utf8(op.key.to_vec()).expect("these tests use text");
     let there = map.get(&key).cloned();
@@ -293,7 +293,7 @@ fn any_op() -> impl Strategy<Value = KvOp> {
     (select(verbs), select(vec!["a", "ab", "b", "ba"]), "[xy]{0,2}", 10..16u64, session).prop_map(
         |(verb, key, value, index, session)| KvOp {
             value: value.into(),
-            // Among them the index of no key at all.
+            // Include index 0, which stands for a missing key.
             index: Index(if index == 10 { 0 } else { index }),
             session,
             ..op(Verb::named(verb), key)
@@ -329,7 +329,7 @@ proptest! {
             prop_assert_eq!(&shown, &model);
             let changed = if touched.is_empty() { before.kv_changed() } else { index };
             prop_assert_eq!((s.kv_changed(), answer.changed), (changed, changed));
-            // What differs was touched.
+            // Every key that changed must be reported in `touched`.
             for key in ["a", "ab", "b", "ba"] {
                 let differs = before.kv.entry(key.as_bytes()).as_deref() != s.kv.entry(key.as_bytes()).as_deref();
                 prop_assert!(!differs || touched.contains(&StoreChange::Key(key.into())), "{} was not touched", key);
@@ -338,7 +338,8 @@ proptest! {
     }
 }
 
-/// The script in `testdata/txn`. `UPDATE_GOLDENFILES=1` writes its outputs anew; read the difference before you commit it.
+/// Runs the golden script in `testdata/txn`. Set `UPDATE_GOLDENFILES=1` to regenerate its output, and review the diff
+/// before you commit it.
 #[test]
 fn txn_is_never_half_applied() {
     let script = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/txn/half_applied_is_impossible.txt");
@@ -350,7 +351,7 @@ struct Script {
 }
 
 impl Script {
-    /// The sessions are `A`, `B`, and `C`, which does not exist.
+    /// Returns the ID of the session `A`, `B` or `C`. Session `C` does not exist in the store.
     fn session(name: &str) -> String {
         [("A", A), ("B", B), ("C", GONE)].into_iter().find(|(known, _)| *known == name).unwrap().1.to_string()
     }
@@ -368,7 +369,7 @@ impl Script {
         }
     }
 
-    /// All that there is, with the indexes as they are told.
+    /// Formats all keys and tombstones with the indexes that clients see.
     fn show(&self) -> String {
         let read = ReadOptions::default;
         let mut shown = format!("keys changed at {}:", self.store.kv_changed());

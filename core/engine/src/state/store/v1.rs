@@ -1,4 +1,4 @@
-//! Types of the log as format version 1 has them. They are read from old logs, and never written or changed.
+//! Log types from format version 1. They are only decoded from old logs, and their definitions must not change.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,5 @@
-//! Prepared queries, executed on a read snapshot or by the engine. Both follow the same rules; only the engine goes on to other
-//! datacenters.
+//! Executes prepared queries, either on a view or in the engine. Views and the engine follow the same rules, but only
+//! the engine fails over to other datacenters.
 
 use super::{View, is_certain};
 use crate::api::catalog::Filter;
@@ -15,8 +15,9 @@ use crate::state::store::{Store, StoreQuery};
 use crate::time::Instant;
 
 impl View {
-    /// Executes a prepared query for a caller that has random numbers, which [`answer`](Self::answer) lacks. Returns `None` under the
-    /// same conditions, and if nothing is found, as other datacenters may have something.
+    /// Executes a prepared query. Unlike [`answer`](Self::answer), this method takes a random number generator, which
+    /// the execution needs. Returns `None` in the same cases as `answer`. Also returns `None` if no instance is found,
+    /// so that the engine can fail over to other datacenters.
     #[must_use]
     pub fn execute(&self, now: Instant, call: &Call, rng: &mut Rng) -> Option<Reply> {
         let AnyRequest::Prepared(Request::Execute { read, .. }) = &call.request else { return None };
@@ -27,7 +28,7 @@ impl View {
             return None;
         }
         if self.config.limits.rates.reads.is_some() {
-            // The engine counts the read.
+            // The engine applies the rate limit.
             return None;
         }
         let mut call = call.clone();
@@ -44,7 +45,8 @@ impl View {
         Some(reply).filter(has_found)
     }
 
-    /// Returns whether a read goes through so much data that others should have their turn before the next of its kind.
+    /// Returns whether a read is expensive because it scans a lot of data. Other work should get to run between two
+    /// expensive reads.
     #[must_use]
     pub fn goes_through_much(&self, request: &AnyRequest) -> bool {
         let AnyRequest::Prepared(Request::Execute { name, .. }) = request else {
@@ -60,12 +62,13 @@ impl View {
     }
 }
 
-/// Returns the index of the last change of any prepared query, as answers show it.
+/// Returns the index to report in responses about prepared queries. This is the index of the last change to any
+/// prepared query.
 pub(crate) fn index_of(store: &Store) -> Index {
     store.prepared_changed().max(store.restored_at()).max(Index(1))
 }
 
-/// Returns the token that a prepared query is executed with, if it has one of its own.
+/// Returns the token that is stored in a prepared query, if any. The query is executed with that token.
 pub(crate) fn own_token(store: &Store, request: &AnyRequest) -> Option<String> {
     let token = match request.unwrapped() {
         AnyRequest::Prepared(Request::Execute { name, .. }) => prepared::explain(store, name).ok()?.token.clone(),
@@ -75,7 +78,7 @@ pub(crate) fn own_token(store: &Store, request: &AnyRequest) -> Option<String> {
     Some(token).filter(|token| !token.is_empty())
 }
 
-/// Executes a prepared query, or explains what would be executed, as far as its token may see.
+/// Executes or explains a prepared query, and filters the result by the token's permissions.
 pub(crate) fn execute(
     config: &Config,
     store: &Store,
@@ -96,12 +99,12 @@ pub(crate) fn execute(
             find(&*prepared::explain(store, name)?, asking, authority?)
         }
         AnyRequest::Prepared(Request::Remote { query, limit, .. }) => {
-            // No node there is near one here.
+            // The calling node is in another datacenter, so its distance to local nodes is meaningless.
             let asking = Asking { name: &query.name, limit: *limit, near: None, agent: "", client: None, datacenter };
             find(query, asking, authority?)
         }
         AnyRequest::Prepared(Request::Explain { name, .. }) => {
-            // That there is none is said first.
+            // A missing query is reported before a token error.
             let query = prepared::explain(store, name)?;
             let value = authorize::show_query(&authority?, query)?;
             return Ok(Response::Explained(Read { meta, value }));

@@ -1,4 +1,4 @@
-//! The evaluation of a read of the store's tables. A published view and the agent both call [`evaluate`].
+//! Evaluates reads of the store's tables. Both published views and the agent call [`evaluate`].
 
 use crate::api::refined::Refinement;
 use crate::api::{ReadMeta, Reply, Request, kv};
@@ -7,15 +7,15 @@ use crate::rules::acl::Authority;
 use crate::state::authorize;
 use crate::state::store::{QueryResult, Store, StoreQuery};
 
-/// The treatment of a blocking query whose result has not changed.
+/// What to do with a blocking query whose result has not changed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum IfUnchanged {
-    /// It is answered all the same: its time is up.
+    /// Answer the query anyway, because its wait time has elapsed.
     Answer,
-    /// It is left to the agent, as a view cannot wait.
+    /// Defer the query to the agent, because a view cannot block.
     Defer,
-    /// It blocks. `seen` comes from its last [`Evaluation::Block`], and `has_new_rules` says that the caller's permissions have changed
-    /// since then.
+    /// Block the query. `seen` comes from the query's last [`Evaluation::Block`]. `has_new_rules` is true if the
+    /// caller's permissions have changed since that evaluation.
     Block { seen: Option<u64>, has_new_rules: bool },
 }
 
@@ -25,24 +25,27 @@ pub(crate) struct Reader<'a> {
     pub(crate) authority: &'a Authority,
     /// The secret of the caller's token.
     pub(crate) secret: &'a str,
-    /// The caller's filter. It decides here whether a query wakes, and is applied to the reply afterwards.
+    /// The caller's filter. Evaluation uses the filter only to decide whether a query wakes. The filter is applied to
+    /// the reply later.
     pub(crate) refinement: Option<&'a Refinement>,
 }
 
 /// The outcome of [`evaluate`].
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Evaluation {
-    /// The reply, without what the caller may not read.
+    /// The reply, without the results that the caller may not read.
     Answer(Reply),
-    /// Nothing new. `seen` is a hash of the part of the result that the caller gets, unless it gets all of it.
+    /// The result has not changed. `seen` is a hash of the part of the result that the caller can see. It is `None` if
+    /// the caller can see the whole result.
     Block { seen: Option<u64> },
-    /// No decision: see [`IfUnchanged::Defer`], and `fetch` of [`evaluate`].
+    /// The read was deferred, either by [`IfUnchanged::Defer`] or by the `fetch` argument of [`evaluate`].
     Deferred,
 }
 
-/// Evaluates an authorized read: compares its index with the result's, and filters the result.
+/// Evaluates an authorized read: compares the request's index with the result's index, and filters the result.
 ///
-/// `fetch` reads the store, and is called only if the indexes alone do not decide. It returns `None` to defer the read.
+/// `fetch` reads the store, and is called only if the indexes alone do not determine the outcome. It can return `None`
+/// to defer the read.
 pub(crate) fn evaluate(
     store: &Store,
     Reader { authority, secret, refinement }: Reader<'_>,
@@ -58,7 +61,7 @@ pub(crate) fn evaluate(
     let if_unchanged = if read.index == Index(0) { IfUnchanged::Answer } else { if_unchanged };
     let is_filtered = request.selects_rows() || refinement.is_some_and(Refinement::has_filter);
     let sees_all = authority.may_manage() && !is_filtered;
-    // A filtered result changes with the caller's rules, too.
+    // A filtered result also changes when the caller's rules change.
     let rules_index = authorize::rules_index(store, secret, request);
     let is_untouched = || rules_index <= read.index && !store.may_have_changed(query, read.index);
     match if_unchanged {
@@ -78,16 +81,18 @@ pub(crate) fn evaluate(
     }
     result.index = result.index.max(rules_index);
     let is_new = || authorize::visible_change(authority, request, result.changed).max(rules_index) > read.index;
-    // A change that a token or a filter hides must not wake the caller, so its part of the result is compared with the one it saw.
+    // The caller must not be woken by a change that its token or filter hides. Compare only the visible part of the
+    // result with the previous one.
     let fingerprint = || {
-        // A lagging server has not had the result that the client holds. An equal hash later would not prove that the client is current.
+        // A lagging server has not reached the client's index yet, so its result may differ from the client's. Alter
+        // the hash in that case, because a later match would not prove that the client is up to date.
         let is_behind = store.visible_index() < read.index && authorize::may_read_target(authority, request);
         authorize::fingerprint(authority, store, request, refinement, &result).wrapping_add(u64::from(is_behind))
     };
     let visible = || (!sees_all).then(fingerprint);
     match if_unchanged {
         IfUnchanged::Defer if !is_new() => return Evaluation::Deferred,
-        // The caller could read everything when it blocked, and no longer can.
+        // The caller could read everything when it blocked, but has since lost that permission.
         IfUnchanged::Block { seen: None, has_new_rules: true } if !sees_all => {}
         IfUnchanged::Block { seen: None, .. } if !is_new() => return Evaluation::Block { seen: visible() },
         IfUnchanged::Block { seen: before @ Some(_), has_new_rules } => {

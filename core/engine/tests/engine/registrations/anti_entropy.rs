@@ -1,5 +1,5 @@
-//! Anti-entropy: whatever is registered with an agent and whatever the catalog says of its node, the catalog comes to agree, and
-//! then nothing is said any more.
+//! Tests of anti-entropy. From any starting state, the node's catalog entries converge to the agent's registrations,
+//! and the agent then stops writing.
 
 use super::bench::{Bench, config, seconds, service, ttl};
 use lictor_core::api::agent::{CheckDefinition, ServiceDefinition};
@@ -9,14 +9,14 @@ use lictor_core::registrations::RegistrationEvent;
 use lictor_core::time::Duration;
 use proptest::prelude::*;
 
-/// Longer than the interval between two full syncs in a small cluster.
+/// A wait that is long enough for a full sync. It exceeds the sync interval of a small cluster.
 const ROUND: Duration = Duration::from_secs(121);
 
-fn writes(asked: &[Request]) -> usize {
+fn writes(requests: &[Request]) -> usize {
     let is_write = |request: &&Request| {
         matches!(request, Request::Catalog(catalog::Request::Register(_) | catalog::Request::Deregister(_)))
     };
-    asked.iter().filter(is_write).count()
+    requests.iter().filter(is_write).count()
 }
 
 fn foreign(id: &str) -> Service {
@@ -30,24 +30,24 @@ fn agent_without_services_registers_its_node() {
     assert_eq!(node.address, "10.0.0.1");
     let kinds = ["lan", "lan_ipv4", "wan", "wan_ipv4"].map(|kind| (kind.to_owned(), "10.0.0.1".to_owned()));
     assert_eq!(node.tagged_addresses, Some(kinds.into()));
-    assert_eq!(writes(&bench.asked), 1);
+    assert_eq!(writes(&bench.requests), 1);
     assert!(bench.local.is_in_sync());
 }
 
 #[test]
-fn change_is_synced_at_once_in_one_write() {
+fn change_is_synced_immediately_in_one_write() {
     let mut bench = Bench::new();
-    bench.asked.clear();
+    bench.requests.clear();
     let mut web = service("web", "web");
     web.checks = vec![ttl("", 100), ttl("", 100)];
     bench.register(&web);
-    assert_eq!(bench.asked.len(), 1, "{:?}", bench.asked);
+    assert_eq!(bench.requests.len(), 1, "{:?}", bench.requests);
     bench.assert_agreement();
     bench.update_check("service:web:1", "passing", "").unwrap();
     bench.assert_agreement();
-    bench.asked.clear();
+    bench.requests.clear();
     bench.call(|local, _| local.deregister_service("web")).unwrap();
-    assert_eq!(bench.asked.len(), 1, "its checks go with it: {:?}", bench.asked);
+    assert_eq!(bench.requests.len(), 1, "its checks go with it: {:?}", bench.requests);
     bench.assert_agreement();
 }
 
@@ -86,9 +86,9 @@ fn foreign_changes_are_reverted_except_overridable_tags() {
     assert_eq!(mine, [("gone", 0, None), ("over", 1, tags("new")), ("strict", 1, tags("orig"))]);
     assert!(bench.catalog_services().iter().any(|service| service.id == "consul"));
     assert!(bench.catalog_check("serfHealth").is_some());
-    bench.asked.clear();
+    bench.requests.clear();
     bench.wait(ROUND * 3);
-    assert_eq!(writes(&bench.asked), 0, "{:?}", bench.asked);
+    assert_eq!(writes(&bench.requests), 0, "{:?}", bench.requests);
 }
 
 #[test]
@@ -97,11 +97,11 @@ fn unreachable_servers_are_retried() {
     bench.outage = Some(Error::NoLeader);
     bench.settle();
     bench.register(&service("web", "web"));
-    assert_eq!(bench.asked.len(), 2, "the two reads of one comparison");
+    assert_eq!(bench.requests.len(), 2, "the two reads of one comparison");
     bench.wait(seconds(14));
-    assert_eq!(bench.asked.len(), 2);
+    assert_eq!(bench.requests.len(), 2);
     bench.wait(seconds(100));
-    let tries = bench.asked.len() / 2;
+    let tries = bench.requests.len() / 2;
     assert!((4..=8).contains(&tries), "{tries} tries");
     let told =
         bench.events.iter().filter(|event| matches!(event, RegistrationEvent::ServersUnreachable { .. })).count();
@@ -119,12 +119,12 @@ fn failed_write_is_followed_by_a_full_sync() {
     bench.outage = Some(Error::LeaderUnreachable);
     bench.register(&service("a", "a"));
     bench.outage = None;
-    bench.asked.clear();
+    bench.requests.clear();
     bench.register(&service("b", "b"));
     bench.wait(seconds(14));
-    assert_eq!(bench.asked.len(), 0);
+    assert_eq!(bench.requests.len(), 0);
     bench.wait(seconds(17));
-    assert!(!matches!(bench.asked[0], Request::Catalog(catalog::Request::Register(_))), "{:?}", bench.asked);
+    assert!(!matches!(bench.requests[0], Request::Catalog(catalog::Request::Register(_))), "{:?}", bench.requests);
     bench.assert_agreement();
 }
 
@@ -134,10 +134,10 @@ fn refused_write_is_retried_at_the_next_sync() {
     bench.outage = Some(Error::BadDefinition("Permission denied".into()));
     bench.register(&service("a", "a"));
     bench.outage = None;
-    bench.asked.clear();
+    bench.requests.clear();
     assert!(bench.events.iter().any(|event| matches!(event, RegistrationEvent::Refused { .. })));
     bench.register(&service("b", "b"));
-    assert_eq!(bench.asked.len(), 1, "others go on: {:?}", bench.asked);
+    assert_eq!(bench.requests.len(), 1, "others go on: {:?}", bench.requests);
     bench.wait(seconds(31));
     bench.assert_agreement();
 }
@@ -145,7 +145,7 @@ fn refused_write_is_retried_at_the_next_sync() {
 #[test]
 fn writes_of_one_service_are_sequential() {
     let mut bench = Bench::new();
-    bench.prompt = false;
+    bench.auto_reply = false;
     let mut web = service("web", "web");
     web.checks = vec![ttl("", 100)];
     bench.register(&web);
@@ -170,17 +170,17 @@ fn writes_of_one_service_are_sequential() {
 #[test]
 fn unanswered_calls_time_out() {
     let mut bench = Bench::new();
-    bench.prompt = false;
+    bench.auto_reply = false;
     bench.register(&service("a", "a"));
     assert_eq!(bench.open.len(), 1);
     bench.open.clear();
     bench.wait(seconds(60));
-    bench.prompt = true;
+    bench.auto_reply = true;
     bench.wait(seconds(31));
     bench.assert_agreement();
 }
 
-/// Something that happens to the agent or to the catalog.
+/// An action on the agent or on the catalog.
 #[derive(Clone, Debug)]
 enum Step {
     Register { id: u8, name: u8, port: i64, tag: Option<u8>, over: bool, checks: u8 },
@@ -229,7 +229,7 @@ fn take(bench: &mut Bench, which: u8) -> Option<(u64, Request)> {
     (at < bench.open.len()).then(|| bench.open.remove(at))
 }
 
-fn carry_out(bench: &mut Bench, step: &Step) {
+fn apply_step(bench: &mut Bench, step: &Step) {
     let tags = |tag: Option<u8>| tag.map(|tag| vec![tag.to_string()]);
     let of = |service: Option<u8>| service.map(|id| id.to_string()).unwrap_or_default();
     match *step {
@@ -293,21 +293,21 @@ proptest! {
     #[test]
     fn catalog_converges_after_any_history(steps in prop::collection::vec(step(), 0..60)) {
         let mut bench = Bench::stopped(config());
-        bench.prompt = false;
+        bench.auto_reply = false;
         bench.settle();
         for step in &steps {
-            carry_out(&mut bench, step);
+            apply_step(&mut bench, step);
         }
-        bench.prompt = true;
+        bench.auto_reply = true;
         bench.settle();
-        // Long enough for TTLs, timeouts of lost calls, delayed outputs and full syncs.
+        // Wait long enough for TTLs, timeouts of lost calls, delayed check outputs and full syncs.
         bench.wait(seconds(900));
         bench.assert_agreement();
         prop_assert!(bench.local.is_in_sync());
-        bench.asked.clear();
+        bench.requests.clear();
         let (services, checks) = (bench.service_ids(), bench.check_ids());
         bench.wait(ROUND * 3);
-        prop_assert_eq!(writes(&bench.asked), 0, "{:?}", bench.asked);
+        prop_assert_eq!(writes(&bench.requests), 0, "{:?}", bench.requests);
         bench.restart();
         prop_assert_eq!((services, checks), (bench.service_ids(), bench.check_ids()));
     }
@@ -316,12 +316,12 @@ proptest! {
 #[test]
 fn leaving_agent_writes_nothing() {
     let mut bench = Bench::new();
-    bench.asked.clear();
+    bench.requests.clear();
     bench.local.set_silent(true);
     bench.register(&service("a", "a"));
     bench.deregister_foreign("", "");
     bench.wait(ROUND * 3);
-    assert_eq!((bench.asked.len(), bench.node()), (0, None));
+    assert_eq!((bench.requests.len(), bench.node()), (0, None));
     bench.local.set_silent(false);
     bench.settle();
     bench.wait(ROUND);
@@ -331,7 +331,7 @@ fn leaving_agent_writes_nothing() {
 #[test]
 fn large_registrations_are_split() {
     let mut bench = Bench::new();
-    bench.prompt = false;
+    bench.auto_reply = false;
     for n in 0..10 {
         let check = CheckDefinition { notes: "x".repeat(100_000), ..ttl(&format!("c{n}"), 1_000) };
         bench.register_check(&check).unwrap();
@@ -353,7 +353,7 @@ fn large_registrations_are_split() {
     bench.assert_agreement();
 }
 
-/// IDs are case-insensitive in the catalog: removing one spelling removes the other.
+/// IDs are case-insensitive in the catalog, so removing one spelling also removes the other.
 #[test]
 fn service_renamed_in_case_stays_registered() {
     for (before, after) in [("web", "Web"), ("Web", "web")] {
@@ -369,7 +369,7 @@ fn service_renamed_in_case_stays_registered() {
         bench.local.deregister_service(before).unwrap();
         bench.register(&with_check(after));
         is_there(&bench);
-        // As if an agent was stopped and came back with the other spelling.
+        // Simulate an agent that was stopped and restarted with the other spelling.
         bench.deregister_foreign(after, "");
         bench.register_foreign(Some(Service { name: "w".into(), ..foreign(before) }), Vec::new());
         bench.wait(ROUND);

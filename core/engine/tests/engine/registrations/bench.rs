@@ -1,5 +1,5 @@
-//! What is registered with an agent, without the agent: its disk is a map, the servers' catalog a store at hand, and its probes
-//! are answered by the test.
+//! A test fixture that runs `Registrations` without an agent. A map replaces the disk, a local store replaces the
+//! servers' catalog, and the test supplies the results of check runs.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -29,15 +29,15 @@ pub(crate) struct Bench {
     pub(crate) check_runs: Vec<CheckRun>,
     pub(crate) cancelled: Vec<CheckRunId>,
     pub(crate) events: Vec<RegistrationEvent>,
-    /// Calls to the servers that have no answer yet.
+    /// The calls to the servers that have not been answered yet.
     pub(crate) open: Vec<(u64, Request)>,
-    /// All calls to the servers.
-    pub(crate) asked: Vec<Request>,
-    /// Whether the servers answer at once. If not, the test answers.
-    pub(crate) prompt: bool,
-    /// The error that the servers answer every call with.
+    /// All calls that were made to the servers.
+    pub(crate) requests: Vec<Request>,
+    /// Whether the fixture answers calls immediately. If false, the test must answer them.
+    pub(crate) auto_reply: bool,
+    /// The error with which the servers answer every call, if any.
     pub(crate) outage: Option<Error>,
-    /// Whether statuses of checks are persisted at once.
+    /// Whether check statuses are persisted immediately.
     pub(crate) persists_statuses: bool,
     index: u64,
     seed: u64,
@@ -58,7 +58,7 @@ impl Bench {
         bench
     }
 
-    /// An agent whose first outputs were not carried out yet.
+    /// Creates a fixture whose initial outputs have not been processed yet.
     pub(crate) fn stopped(config: Config) -> Self {
         let now = Instant::from_millis(1_000);
         Self {
@@ -71,8 +71,8 @@ impl Bench {
             cancelled: Vec::new(),
             events: Vec::new(),
             open: Vec::new(),
-            asked: Vec::new(),
-            prompt: true,
+            requests: Vec::new(),
+            auto_reply: true,
             outage: None,
             persists_statuses: true,
             index: 0,
@@ -80,7 +80,7 @@ impl Bench {
         }
     }
 
-    /// Crashes the agent and starts it again with its files.
+    /// Simulates a crash, and restarts from the persisted files.
     pub(crate) fn restart(&mut self) {
         self.seed += 1;
         self.open.clear();
@@ -100,7 +100,7 @@ impl Bench {
         }
     }
 
-    /// Makes a change, persists it, and carries out what follows from it.
+    /// Makes a change, persists it, and processes the resulting outputs.
     pub(crate) fn call(
         &mut self,
         change: impl FnOnce(&mut Registrations, Instant) -> Result<Vec<StateFileChange>, Error>,
@@ -130,7 +130,7 @@ impl Bench {
         self.settle();
     }
 
-    /// Carries out all outputs.
+    /// Processes all outputs.
     pub(crate) fn settle(&mut self) {
         loop {
             self.local.close_batch(self.now);
@@ -140,7 +140,7 @@ impl Bench {
                     RegistrationsOutput::RunCheck(run) => self.check_runs.push(run),
                     RegistrationsOutput::CancelCheck(run) => self.cancelled.push(run),
                     RegistrationsOutput::Ask { number, request, .. } => {
-                        self.asked.push((*request).clone());
+                        self.requests.push((*request).clone());
                         self.open.push((number, *request));
                     }
                     RegistrationsOutput::PersistStates(changes) => {
@@ -153,7 +153,7 @@ impl Bench {
                     RegistrationsOutput::Tell(event) => self.events.push(event),
                 }
             }
-            if !self.prompt || self.open.is_empty() {
+            if !self.auto_reply || self.open.is_empty() {
                 return;
             }
             for (number, request) in mem::take(&mut self.open) {
@@ -184,7 +184,7 @@ impl Bench {
         self.store.apply(Index(self.index), command).response
     }
 
-    /// Lets time pass.
+    /// Advances the clock, and handles the timeouts that become due.
     pub(crate) fn wait(&mut self, wait: Duration) {
         let until = self.now + wait;
         let mut steps = 0;
@@ -198,7 +198,7 @@ impl Bench {
         self.now = until;
     }
 
-    /// The node with its services in the catalog.
+    /// Returns the node and its services from the catalog.
     pub(crate) fn node(&self) -> Option<NodeServices> {
         let request = catalog::Request::Node { name: NODE.to_owned(), read: Default::default() }.into();
         match self.store.read(StoreQuery::of(&request).unwrap()).unwrap().reply {
@@ -223,14 +223,15 @@ impl Bench {
         self.catalog_checks().into_iter().find(|check| check.id == id)
     }
 
-    /// Registers something in the catalog behind the agent's back.
+    /// Registers a service or checks directly in the catalog, bypassing the agent.
     pub(crate) fn register_foreign(&mut self, service: Option<Service>, checks: Vec<Check>) {
         let node = Node { name: NODE.to_owned(), address: "10.0.0.1".to_owned(), ..Node::default() };
         let registration = Registration { node, service, checks };
         self.apply(Command::Register(Box::new(registration))).unwrap();
     }
 
-    /// Deregisters something behind the agent's back: the whole node if both IDs are empty.
+    /// Deregisters a service or check directly in the catalog, bypassing the agent. Deregisters the whole node if both
+    /// IDs are empty.
     pub(crate) fn deregister_foreign(&mut self, service: &str, check: &str) {
         let (node, service_id, check_id) = (NODE.to_owned(), service.to_owned(), check.to_owned());
         self.apply(Command::Deregister(Deregistration { node, service_id, check_id })).unwrap();
@@ -249,7 +250,8 @@ impl Bench {
         self.local.services().map(|service| service.id.clone()).collect()
     }
 
-    /// Panics unless the node's catalog entries are those of the agent, apart from what belongs to the servers.
+    /// Asserts that the node's catalog entries match the agent's registrations. Entries that the servers manage are
+    /// ignored.
     pub(crate) fn assert_agreement(&self) {
         let node = self.node().expect("the node is in the catalog").node;
         assert_eq!(node.tagged_addresses.as_ref().map(|kinds| kinds["lan"].as_str()), Some("10.0.0.1"));

@@ -1,4 +1,5 @@
-//! Services and checks as users see them: statuses, schedules, maintenance mode, restarts, reloads.
+//! Tests of the user-visible behavior of services and checks: statuses, schedules, maintenance mode, restarts and
+//! reloads.
 
 use std::collections::BTreeSet;
 
@@ -67,7 +68,7 @@ fn reregistered_check_keeps_its_status() {
     bench.register_check(&CheckDefinition { id: "i".into(), status: "warning".into(), ..ttl("renamed", 30) }).unwrap();
     assert_eq!(bench.status("i").0, "passing");
     assert_eq!(bench.local.checks().next().unwrap().name, "renamed");
-    // This one had no update, so that the new definition decides.
+    // This check has had no update, so the new definition sets its status.
     bench.register_check(&CheckDefinition { status: "passing".into(), ..ttl("j", 30) }).unwrap();
     bench.register_check(&CheckDefinition { status: "warning".into(), ..ttl("j", 30) }).unwrap();
     assert_eq!(bench.status("j").0, "warning");
@@ -185,7 +186,7 @@ fn repeated_registration_does_not_postpone_checks() {
 }
 
 #[test]
-fn first_result_of_each_definition_is_synced_at_once() {
+fn first_result_of_each_definition_is_synced_immediately() {
     let mut bench = Bench::new();
     let fails = |bench: &mut Bench, why: &str| {
         bench.wait(seconds(10));
@@ -205,7 +206,7 @@ fn first_result_of_each_definition_is_synced_at_once() {
 }
 
 #[test]
-fn failures_count_once_they_are_repeated() {
+fn check_turns_critical_only_after_repeated_failures() {
     let mut bench = Bench::new();
     let mut check = tcp("c", 10);
     let mut options = CheckOptions::default();
@@ -215,7 +216,7 @@ fn failures_count_once_they_are_repeated() {
     let mut run = |result: CheckResult| {
         bench.wait(seconds(10));
         bench.finish_run(bench.check_runs.last().unwrap().id, result);
-        // Clients repeat their registrations.
+        // Clients often repeat their registrations, which must not reset the failure count.
         bench.register_check(&check).unwrap();
         bench.status("c").0
     };
@@ -225,7 +226,7 @@ fn failures_count_once_they_are_repeated() {
 }
 
 #[test]
-fn output_has_the_limit_of_its_definition() {
+fn output_is_truncated_to_the_configured_size() {
     let mut bench = Bench::new();
     let mut check = ttl("c", 30);
     let mut options = CheckOptions::default();
@@ -237,7 +238,7 @@ fn output_has_the_limit_of_its_definition() {
 }
 
 #[test]
-fn output_alone_is_synced_later() {
+fn output_only_changes_are_synced_later() {
     let mut bench = Bench::new();
     bench.register_check(&CheckDefinition { status: "passing".into(), ..ttl("c", 10_000) }).unwrap();
     bench.update_check("c", "passing", "one").unwrap();
@@ -262,7 +263,7 @@ fn output_alone_is_synced_later() {
 fn service_critical_for_too_long_is_deregistered() {
     let mut bench = Bench::new();
     let mut web = service("web", "web");
-    // The minimum is a minute.
+    // The timeout is raised to the minimum of one minute.
     web.checks = vec![CheckDefinition { deregister_critical_service_after: seconds(1), ..ttl("", 100_000) }];
     bench.register(&web);
     bench.register_check(&CheckDefinition { service_id: "web".into(), ..ttl("other", 100_000) }).unwrap();
@@ -317,7 +318,7 @@ fn maintenance_mode_survives_a_restart() {
 }
 
 #[test]
-fn maintenance_that_found_no_room_is_written_when_it_is_set_again() {
+fn maintenance_write_lost_to_a_full_disk_is_repeated_when_set_again() {
     let mut bench = Bench::new();
     let changes = bench.local.set_node_maintenance(bench.now, true, ("disk", "")).unwrap();
     assert_eq!(changes.len(), 1, "it is to be written, and the disk is full");
@@ -368,7 +369,8 @@ fn expired_status_is_not_restored() {
     assert_eq!(bench.status("a"), is("critical", ""), "a restart makes nothing hold for longer");
     bench.call(|local, _| local.deregister_check("a")).unwrap();
     assert_eq!(bench.files.len(), 0);
-    // A status that expired while the agent ran is not restored either, even if the agent does not know the time.
+    // A status that expired while the agent was running is not restored either. This holds even if the agent does not
+    // know the time.
     let mut bench = Bench::new();
     bench.register_check(&ttl("a", 10)).unwrap();
     bench.update_check("a", "passing", "fine").unwrap();
@@ -520,7 +522,7 @@ fn deregistration_needs_an_id() {
 }
 
 #[test]
-fn alias_has_the_health_of_what_it_stands_for() {
+fn alias_mirrors_the_health_of_its_target() {
     let mut bench = Bench::new();
     let alias = |service: &str| {
         let later = LaterKinds { alias_service: service.into(), ..LaterKinds::default() };
@@ -548,7 +550,7 @@ fn alias_has_the_health_of_what_it_stands_for() {
 }
 
 #[test]
-fn alias_has_the_health_of_another_node() {
+fn alias_mirrors_a_service_on_another_node() {
     let mut bench = Bench::new();
     let check = |status: &str| Check {
         id: "alive".into(),
@@ -586,7 +588,10 @@ fn alias_has_the_health_of_another_node() {
     assert_eq!(bench.status("service:web"), is("critical", why));
     bench.outage = None;
     bench.call(|local, _| local.deregister_service("web")).unwrap();
-    bench.asked.clear();
+    bench.requests.clear();
     bench.wait(Duration::from_secs(30));
-    assert!(bench.asked.iter().all(|request| !format!("{request:?}").contains("far")), "nobody needs to know any more");
+    assert!(
+        bench.requests.iter().all(|request| !format!("{request:?}").contains("far")),
+        "nobody needs to know any more"
+    );
 }

@@ -1,4 +1,4 @@
-//! Services and checks that are registered with an agent.
+//! Tests of the services and checks that are registered with an agent.
 
 mod anti_entropy;
 mod bench;

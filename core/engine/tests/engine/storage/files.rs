@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use lictor_core::file::{FileName, FileOp};
 use lictor_core::recovery::{self, Failure, Recovered};
 
-/// Size of a sector, which a disk writes atomically.
+/// The size of a sector, which a disk writes atomically.
 pub(crate) const SECTOR_BYTES: usize = 512;
 
 /// The files of a data directory.
@@ -42,7 +42,8 @@ impl Files {
     }
 }
 
-/// Lists names in reverse order and reads in chunks of an odd size, so that recovery cannot rely on either.
+/// Lists names in reverse order and reads in odd-sized chunks, so that recovery cannot depend on the order or the chunk
+/// size.
 impl recovery::Files for Files {
     type Error = Infallible;
 

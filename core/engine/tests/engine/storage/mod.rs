@@ -1,4 +1,4 @@
-//! The files of a server, and what it recovers from them.
+//! Tests of a server's files and of recovery from them.
 
 mod files;
 mod recovery;
@@ -9,7 +9,7 @@ use lictor_core::file::FileOp;
 use files::Files;
 
 impl Files {
-    /// Carries out a change of the log, which renames nothing.
+    /// Applies a file operation of the log writer, which must never be a rename.
     fn apply_log_op(&mut self, op: &FileOp) {
         assert!(!matches!(op, FileOp::Rename { .. }), "{op:?}");
         self.apply(op);

@@ -1,4 +1,4 @@
-//! Recovery: whatever files a server finds, it recovers the state that it had, or refuses and says why.
+//! Tests of recovery. For any set of files, a server either recovers its previous state or fails with an explanation.
 
 use std::convert::Infallible;
 
@@ -24,7 +24,7 @@ impl Files {
         self.0.insert(name.to_owned(), text.as_bytes().to_vec());
     }
 
-    /// Returns why recovery refuses these files, which it must leave as they are.
+    /// Asserts that recovery rejects these files and leaves them unchanged. Returns the error.
     fn refusal(&mut self) -> String {
         let before = self.clone();
         let refusal = self.recover().expect_err("it must be refused").to_string();
@@ -39,7 +39,7 @@ impl Files {
     }
 }
 
-/// A server that writes its files.
+/// A simulated server that writes its log and snapshots to in-memory files.
 struct Server {
     disk: Files,
     writer: Writer,
@@ -87,7 +87,7 @@ impl Server {
         }
     }
 
-    /// Takes a snapshot and compacts the log up to the one before.
+    /// Takes a snapshot, and compacts the log up to the previous snapshot.
     fn snapshot(&mut self) -> Position {
         let position = self.last;
         self.disk.0.insert(snapshot::file_name(position), file_of(&self.store, position, &self.members));
@@ -99,7 +99,8 @@ impl Server {
         position
     }
 
-    /// Installs a leader's snapshot far ahead. `is_logged`: whether the log has it before power fails.
+    /// Installs a snapshot from the leader. The snapshot is far ahead of this server's log. `is_noted` is true if the
+    /// log records the snapshot before the power fails.
     fn install(&mut self, is_noted: bool) -> Position {
         let position = Position { index: Index(self.last.index.0 + 100), term: Term(2) };
         self.store.note_applied(position.index);
@@ -149,7 +150,7 @@ fn state_of(recovered: &Recovered) -> (Store, Position) {
     (store, last)
 }
 
-/// A server with three snapshots and a log that begins at the second.
+/// Returns a server that has taken three snapshots. Its log begins at the second snapshot.
 fn long_lived() -> Server {
     let mut server = Server::new();
     for _ in 0..3 {
@@ -325,7 +326,7 @@ fn lost_file_never_changes_the_state() {
     }
 }
 
-/// Recovers a server with this text in `raft/peers.json`.
+/// Recovers a server whose `raft/peers.json` contains this text.
 fn with_peers(text: &str) -> Result<Recovered, Failed> {
     let mut server = long_lived();
     server.disk.put(PEERS, text);
@@ -406,7 +407,7 @@ fn invalid_peers_file_is_refused() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 12, ..ProptestConfig::default() })]
 
-    /// A flipped bit in any byte of any file is detected or changes nothing.
+    /// A flipped bit in any byte of any file is either detected or has no effect.
     #[test]
     fn flipped_bit_never_changes_the_state(
         steps in prop::collection::vec((1..14_usize, 0..5_u8), 2..6),

@@ -1,5 +1,5 @@
-//! The log on disk against a model: what was written comes back; what a crash tears is cut, and never more;
-//! what is damaged otherwise is refused.
+//! Tests of the write-ahead log against a model. Completed writes are recovered, only torn writes are truncated, and
+//! any other corruption is rejected.
 
 use bytes::Bytes;
 use lictor_core::file::{FileName, FileOp};
@@ -11,7 +11,7 @@ use proptest::prelude::*;
 
 use super::files::{Files, SECTOR_BYTES};
 
-/// Small segments, so that there are many.
+/// Returns options with small segments, so that the tests span many of them.
 fn options(segment_bytes: u64) -> Options {
     Options { segment_bytes, first_quantum: 4096, min_quantum: 4096, max_quantum: 16_384, ..Options::default() }
 }
@@ -25,7 +25,7 @@ impl Files {
         recovery.finish(snapshot)
     }
 
-    /// The content of the last segment.
+    /// Returns the contents of the last segment.
     fn last(&mut self) -> &mut Vec<u8> {
         self.0.values_mut().next_back().unwrap()
     }
@@ -52,7 +52,7 @@ impl Model {
         self.entries.last().map_or(self.base, Entry::position)
     }
 
-    /// Replaces what the snapshot covers, and the whole log if it conflicts with the snapshot.
+    /// Drops the entries that the snapshot covers. If the log conflicts with the snapshot, drops the whole log.
     fn install(&mut self, snapshot: Position) {
         let holds = self.base == snapshot || self.entries.iter().any(|entry| entry.position() == snapshot);
         self.entries.retain(|entry| holds && entry.index > snapshot.index);
@@ -63,7 +63,7 @@ impl Model {
         self.hard_state.commit = snapshot.index;
     }
 
-    /// The state of a server that starts from this log and a snapshot.
+    /// Returns the state that a server has after it starts from this log and `snapshot`.
     fn joined(&self, snapshot: Option<Position>) -> Self {
         let mut model = self.clone();
         if let Some(snapshot) = snapshot {
@@ -81,23 +81,24 @@ impl Model {
 struct Bench {
     writer: Writer,
     disk: Files,
-    /// The newest snapshot, and the one before it if the log still goes back that far. They are always durable.
+    /// The newest snapshot. `older` holds the previous snapshot if the log still reaches back to it. Both are always
+    /// durable.
     snapshot: Option<Position>,
     older: Option<Position>,
-    /// Removals of obsolete segments that are still under way.
+    /// The pending removals of obsolete segments.
     removals: Vec<FileOp>,
-    /// The expected state after each write, beginning with none.
+    /// The expected state after each write, starting with the state before the first write.
     states: Vec<Model>,
-    /// The file and the range of bytes of each write.
+    /// The file and byte range of each write.
     places: Vec<(FileName, usize, usize)>,
 }
 
 impl Bench {
     fn new(segment_bytes: u64) -> Self {
-        Self::going_on(Files::default(), &Recovered::default(), None, segment_bytes)
+        Self::resumed(Files::default(), &Recovered::default(), None, segment_bytes)
     }
 
-    fn going_on(disk: Files, recovered: &Recovered, snapshot: Option<Position>, segment_bytes: u64) -> Self {
+    fn resumed(disk: Files, recovered: &Recovered, snapshot: Option<Position>, segment_bytes: u64) -> Self {
         let writer = Writer::with_options(recovered, options(segment_bytes));
         let states = vec![Model::of(recovered); usize::try_from(writer.last_seq().0).unwrap() + 1];
         Self { writer, disk, snapshot, older: None, removals: Vec::new(), states, places: Vec::new() }
@@ -115,7 +116,7 @@ impl Bench {
         self.disk.recover_log(self.snapshot)
     }
 
-    /// The state to be recovered if all writes up to this one survived.
+    /// Returns the state that recovery should produce if all writes up to `seq` survived.
     fn expected(&self, seq: usize) -> Model {
         self.states[seq].joined(self.snapshot)
     }
@@ -124,7 +125,7 @@ impl Bench {
         self.expected(self.states.len() - 1)
     }
 
-    /// Writes while everything before is known to be durable.
+    /// Performs a write. All earlier writes count as durable.
     fn step(&mut self, step: &Step) {
         self.step_with(self.states.len() as u64 - 1, step);
     }
@@ -155,7 +156,7 @@ impl Bench {
         }
     }
 
-    /// Takes a snapshot and compacts the log up to the one before.
+    /// Takes a snapshot, and compacts the log up to the previous snapshot.
     fn cut_snapshot(&mut self, back: usize) {
         let model = self.states.last().unwrap();
         let place = model.entries.len().checked_sub(back + 1);
@@ -166,7 +167,7 @@ impl Bench {
         self.older = self.snapshot.replace(position);
         let up_to = self.older.map_or(Index(0), |older| older.index);
         self.removals.extend(self.writer.discard(up_to));
-        // The last removal stays under way.
+        // Leave the last removal pending.
         for op in self.removals.drain(..self.removals.len().saturating_sub(1)) {
             self.disk.apply_log_op(&op);
         }
@@ -178,12 +179,13 @@ impl Bench {
         }
     }
 
-    /// The ranges of writes whose files still exist.
+    /// Returns the byte ranges of the writes whose files still exist.
     fn live_places(&self) -> Vec<(FileName, usize, usize)> {
         self.places.iter().filter(|(file, _, _)| self.disk.0.contains_key(file)).cloned().collect()
     }
 
-    /// Flips one bit in every byte of a write. Each flip must be found, or lie in the padding behind it.
+    /// Goes through the bytes of a write, and flips one bit at a time. Recovery must detect each flip, unless the bit
+    /// is in the trailing padding.
     fn check_flips(&self, place: &(FileName, usize, usize), bit: u32) -> Result<(), TestCaseError> {
         let (file, begin, end) = place;
         for offset in *begin..*end {
@@ -198,20 +200,23 @@ impl Bench {
     }
 }
 
-/// One write, relative to the state before it.
+/// One write, described relative to the preceding state.
 #[derive(Clone, Debug, Default)]
 struct Step {
     new_term: bool,
     cut: usize,
     values: Vec<Vec<u8>>,
-    /// Installs a leader's snapshot that ends so many entries after the log, and whether it conflicts with the log.
+    /// A snapshot from the leader, to be installed in this step. The number is the offset from the log's last index to
+    /// the snapshot's last index. The flag is true if the snapshot conflicts with the log.
     install: Option<(i64, bool)>,
-    /// After the write, takes a snapshot that leaves out so many of the last entries.
+    /// If set, a snapshot is taken after the write. The value is the number of trailing entries that the snapshot
+    /// excludes.
     cut_snapshot: Option<usize>,
 }
 
 impl Step {
-    /// Returns the write. Committed entries, which `snapshot` covers, are never replaced; others only in a new term.
+    /// Returns the arguments of the write. The write never replaces the committed entries that `snapshot` covers. It
+    /// replaces other entries only in a new term.
     fn after(&self, model: &Model, snapshot: Position) -> (Option<HardState>, Option<Position>, Vec<Entry>) {
         let conflicts = matches!(self.install, Some((_, true)));
         let is_new = self.new_term || self.cut > 0 || conflicts || model.hard_state.term.0 == 0;
@@ -248,7 +253,7 @@ fn steps(count: std::ops::Range<usize>, value: impl Strategy<Value = Vec<u8>>) -
     prop::collection::vec(step, count)
 }
 
-/// As [`steps`], with snapshots.
+/// Generates steps like [`steps`], but with snapshots.
 fn compacted(count: std::ops::Range<usize>, value: impl Strategy<Value = Vec<u8>>) -> impl Strategy<Value = Vec<Step>> {
     let install = prop_oneof![8 => Just(None), 1 => (-4..6_i64, any::<bool>()).prop_map(Some)];
     let cut_snapshot = prop_oneof![2 => Just(None), 1 => (0..3_usize).prop_map(Some)];
@@ -261,7 +266,7 @@ fn compacted(count: std::ops::Range<usize>, value: impl Strategy<Value = Vec<u8>
     })
 }
 
-/// Values without zeros, up to a few sectors.
+/// Generates values without zero bytes, up to a few sectors long.
 fn dense() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         3 => prop::collection::vec(1..=255_u8, 0..80),
@@ -269,13 +274,13 @@ fn dense() -> impl Strategy<Value = Vec<u8>> {
     ]
 }
 
-/// Values of any kind, some with whole sectors of zeros.
+/// Generates arbitrary values, some with whole sectors of zeros.
 fn any_value() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![3 => dense(), 1 => (400..2500_usize).prop_map(|length| vec![0; length])]
 }
 
-/// Checks that repairs are idempotent and that the log can be continued.
-fn check_goes_on(
+/// Checks that repairs are idempotent and that the log accepts further writes.
+fn check_continues(
     mut disk: Files,
     snapshot: Option<Position>,
     recovered: &Recovered,
@@ -287,7 +292,7 @@ fn check_goes_on(
     let again = disk.recover_log(snapshot).map_err(|corrupt| TestCaseError::fail(corrupt.to_string()))?;
     prop_assert_eq!(Model::of(&again), Model::of(recovered));
     prop_assert!(again.repairs.iter().all(|op| matches!(op, FileOp::Write { .. })), "{:?}", again.repairs);
-    let mut bench = Bench::going_on(disk, &again, snapshot, segment_bytes);
+    let mut bench = Bench::resumed(disk, &again, snapshot, segment_bytes);
     for byte in 1..4 {
         bench.step(&Step { new_term: byte == 2, values: vec![vec![byte; 700]], ..Step::default() });
         let now = bench.recover().map_err(|corrupt| TestCaseError::fail(corrupt.to_string()))?;
@@ -338,11 +343,12 @@ proptest! {
         prop_assert_eq!(Model::of(&bench.recover().unwrap()), bench.expected_now());
     }
 
-    /// Wherever the last file is truncated, all writes before that point are recovered, and the log can be continued.
+    /// If the last file is truncated at any offset, all writes before that offset are recovered, and the log accepts
+    /// further writes.
     #[test]
     fn truncated_segment_yields_a_prefix(steps in steps(2..8, any_value()), segment_bytes in 1024..4096_u64) {
         let mut bench = Bench::of(&steps, segment_bytes);
-        // The next segment may be preallocated, which proves that the last write was durable.
+        // Remove any preallocated next segment, because it would prove that the last write was durable.
         let last_file = bench.places.last().unwrap().0.clone();
         bench.disk.0.retain(|name, _| *name <= last_file);
         for length in 0..=bench.disk.last().len() {
@@ -354,7 +360,7 @@ proptest! {
             prop_assert!(found == whole || found == whole + 1, "cut to {length}: {found} of {whole} writes");
             prop_assert_eq!(Model::of(&recovered), bench.expected(found));
             if length % 16 == 1 {
-                check_goes_on(disk, None, &recovered, segment_bytes)?;
+                check_continues(disk, None, &recovered, segment_bytes)?;
             }
         }
     }
@@ -371,7 +377,7 @@ proptest! {
         bench.check_flips(at.get(&bench.live_places()), bit)?;
     }
 
-    /// Values with whole sectors of zeros look like torn writes.
+    /// A flipped bit is detected even among whole sectors of zeros, which look like torn writes.
     #[test]
     fn flipped_bit_among_zeros_is_detected(
         steps in compacted(3..16, any_value()),
@@ -410,8 +416,8 @@ proptest! {
         }
     }
 
-    /// Power fails during a group of writes: any of their sectors may be missing, any of their
-    /// files may be shorter. What is recovered is a prefix that includes all durable writes.
+    /// Simulates a power failure during a group of writes: any of their sectors may be lost, and any of their files may
+    /// be shorter. Recovery must return a prefix that includes all durable writes.
     #[test]
     fn torn_writes_lose_nothing_durable(
         durable in compacted(0..16, any_value()),
@@ -446,6 +452,6 @@ proptest! {
         let found = Writer::new(&recovered).last_seq().0 as usize;
         prop_assert!(found >= durable.len(), "{found} of {} durable writes", durable.len());
         prop_assert_eq!(Model::of(&recovered), bench.expected(found));
-        check_goes_on(disk, bench.snapshot, &recovered, segment_bytes)?;
+        check_continues(disk, bench.snapshot, &recovered, segment_bytes)?;
     }
 }

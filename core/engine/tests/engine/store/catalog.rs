@@ -1,9 +1,9 @@
-//! The catalog against a plain model: queries find what a naive scan would, indexes never decrease, and watchers wake exactly
-//! when what they watch changes.
+//! Tests of the catalog against a simple model: queries return what a naive scan would, indexes never decrease, and
+//! watchers wake exactly when their data changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::catalog_model::{About, Model};
+use super::catalog_model::{Dependencies, Model};
 use bytes::Bytes;
 use lictor_core::api::catalog::{
     self, Check, Deregistration, Filter, Meta, Node, Registration, Service, ServiceDetails, Weights,
@@ -21,13 +21,14 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-/// An entry of the log.
+/// A log entry to apply.
 #[derive(Clone, Debug)]
 enum Step {
     Do(Command),
-    /// Reaps the tombstones of all but so many of the last entries.
+    /// Reaps all tombstones except those from the most recent log entries. The value is the number of entries to spare.
     Reap(u64),
-    /// An entry of raft's own.
+    /// Reaps all tombstones except the most recent ones. The value is the number of recent log entries whose tombstones
+    /// are kept.
     Skip,
 }
 
@@ -35,7 +36,7 @@ fn text(of: &'static [&'static str]) -> impl Strategy<Value = String> {
     select(of).prop_map(str::to_owned)
 }
 
-/// `A` and `a` are one node.
+/// Generates node names. `A` and `a` refer to the same node.
 fn node_name() -> impl Strategy<Value = String> {
     text(&["a", "A", "b", "c"])
 }
@@ -95,7 +96,8 @@ fn place() -> impl Strategy<Value = NodeCoordinate> {
 
 fn step() -> impl Strategy<Value = Step> {
     let register = (node(), prop::option::of(service()), vec(check(), 0..3)).prop_map(|(node, service, mut checks)| {
-        // A check that occurs twice in a registration may wake watchers for its first value.
+        // Remove duplicate checks. If a check occurs twice in a registration, its first value may wake watchers even
+        // though it is overwritten.
         let mut seen = BTreeSet::new();
         checks.retain(|check| seen.insert(check.id.to_lowercase()));
         Command::Register(Box::new(Registration { node, service, checks }))
@@ -115,7 +117,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Every query about every name, with and without filters.
+/// Returns every kind of query for every name, with and without filters.
 fn queries() -> Vec<Request> {
     let read = ReadOptions::default;
     let rack = Meta::from([("rack".to_owned(), "1".to_owned())]);
@@ -162,8 +164,8 @@ fn answer(store: &Store, request: &Request) -> QueryResult {
     store.read(query(request)).expect("a read is answered")
 }
 
-/// Coordinates with their nodes' names in lower case, as the model has them.
-fn in_small_letters(response: Response) -> Response {
+/// Lowercases the node names in a coordinate response, to match the model.
+fn lowercased(response: Response) -> Response {
     match response {
         Response::NodeCoordinates(Read { value: places, .. }) => {
             let small = |place: NodeCoordinate| NodeCoordinate { node: place.node.to_lowercase(), ..place };
@@ -179,7 +181,7 @@ struct Trial {
     model: Model,
     queries: Vec<Request>,
     watches: Watches,
-    last: Vec<(QueryResult, About)>,
+    last: Vec<(QueryResult, Dependencies)>,
 }
 
 impl Trial {
@@ -221,13 +223,13 @@ impl Trial {
         self.check(index, &woken, reaps)
     }
 
-    /// Compares all answers with the model's and with those before `index`.
+    /// Compares every query result with the model. Also compares it with the same query's result before `index`.
     fn check(&mut self, index: Index, woken: &BTreeSet<Ticket>, reaps: bool) -> Result<(), TestCaseError> {
         prop_assert_eq!(self.store.catalog_changed(), self.model.changed);
         for (n, request) in self.queries.iter().enumerate() {
             let asked = query(request);
             let now = answer(&self.store, request);
-            prop_assert_eq!(in_small_letters(now.reply.clone().unwrap()), self.model.find(asked), "{:?}", request);
+            prop_assert_eq!(lowercased(now.reply.clone().unwrap()), self.model.find(asked), "{:?}", request);
             prop_assert_eq!(self.store.changed(asked), Some(now.changed));
             let about = self.model.about(asked);
             let (before, about_before) = &self.last[n];
@@ -314,7 +316,7 @@ proptest! {
             prop_assert!(now.changed == at && now.index == at && at > then.index, "{:?}", request);
         }
         prop_assert_eq!(store.tombstone_len(), 0);
-        // Indexes keep growing from there.
+        // Indexes keep growing after the restore.
         for step in after {
             let index = store.index().next();
             let Step::Do(command) = step else { continue };
@@ -328,7 +330,7 @@ proptest! {
     }
 }
 
-/// Registers a service with a check on a node.
+/// Returns a command that registers a service with a check on a node.
 fn registration(node: &str, service: &str, output: String) -> Command {
     let node = Node { name: node.to_owned(), address: "10.0.0.1".to_owned(), ..Node::default() };
     let check = Check { id: format!("check:{service}"), service_id: service.to_owned(), output, ..Check::default() };
@@ -358,7 +360,7 @@ fn watchers_sleep_through_writes_to_other_services() {
     let before: Vec<Index> = waiting.iter().map(|request| answer(&store, request).index).collect();
     let mut woken = BTreeSet::new();
     for n in 0..WRITES {
-        // They come, change and go on the nodes of the watched services.
+        // Register, update and deregister other services on the nodes of the watched services.
         let name = format!("other-{}", n % 700);
         let command = match n % 10 {
             9 => Command::Deregister(Deregistration { node: node(n), service_id: name, check_id: String::new() }),

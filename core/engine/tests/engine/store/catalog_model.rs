@@ -1,4 +1,4 @@
-//! A plain model of the catalog.
+//! A simple model of the catalog, against which `catalog.rs` tests the store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use lictor_core::coordinate::{Coordinate, distance};
 use lictor_core::id::Index;
 use lictor_core::store::{Command, StoreQuery};
 
-/// Nodes, services and checks by node and ID in lower case.
+/// Nodes, services and checks, keyed by lowercase node name and ID.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Model {
     pub(crate) nodes: BTreeMap<String, Node>,
@@ -20,9 +20,9 @@ pub(crate) struct Model {
     pub(crate) changed: Index,
 }
 
-/// Everything that a query depends on, whatever its filter, except the nodes' modify indexes.
+/// All data that a query depends on, ignoring the query's filter. The nodes' modify indexes are excluded.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct About {
+pub(crate) struct Dependencies {
     nodes: Vec<Node>,
     services: Vec<Service>,
     checks: Vec<Check>,
@@ -31,12 +31,12 @@ pub(crate) struct About {
     places: BTreeMap<String, Coordinate>,
 }
 
-fn small(text: &str) -> String {
+fn lowercase(text: &str) -> String {
     text.to_lowercase()
 }
 
 impl Model {
-    /// Applies a command, or returns `false` and changes nothing if a part of it is invalid.
+    /// Applies a command. Returns `false` and changes nothing if any part of the command is invalid.
     pub(crate) fn apply(&mut self, index: Index, command: &Command) -> bool {
         let before = self.clone();
         match command {
@@ -46,16 +46,16 @@ impl Model {
                     return false;
                 }
                 if *self != before {
-                    let node = self.nodes.get_mut(&small(&registration.node.name)).unwrap();
+                    let node = self.nodes.get_mut(&lowercase(&registration.node.name)).unwrap();
                     node.modify_index = index;
                 }
             }
             Command::Deregister(what) => {
-                let node = small(&what.node);
-                let (service, check) = (small(&what.service_id), small(&what.check_id));
+                let node = lowercase(&what.node);
+                let (service, check) = (lowercase(&what.service_id), lowercase(&what.check_id));
                 if !service.is_empty() {
                     if self.services.remove(&(node.clone(), service.clone())).is_some() {
-                        self.checks.retain(|(of, _), check| *of != node || small(&check.service_id) != service);
+                        self.checks.retain(|(of, _), check| *of != node || lowercase(&check.service_id) != service);
                     }
                 } else if !check.is_empty() {
                     self.checks.remove(&(node, check));
@@ -68,8 +68,8 @@ impl Model {
             }
             Command::UpdateCoordinates(places) => {
                 for place in places {
-                    if self.nodes.contains_key(&small(&place.node)) && place.coordinate.is_valid() {
-                        self.places.insert(small(&place.node), place.coordinate.clone());
+                    if self.nodes.contains_key(&lowercase(&place.node)) && place.coordinate.is_valid() {
+                        self.places.insert(lowercase(&place.node), place.coordinate.clone());
                     }
                 }
             }
@@ -84,7 +84,7 @@ impl Model {
 
     fn register(&mut self, index: Index, registration: &Registration) -> Option<()> {
         let Registration { node, service, checks } = registration;
-        let name = small(&node.name);
+        let name = lowercase(&node.name);
         let earlier = self.nodes.get(&name);
         let created = earlier.map_or(index, |node| node.create_index);
         let as_it_is = earlier.is_some_and(|old| {
@@ -97,7 +97,7 @@ impl Model {
             if service.id.is_empty() || service.name.is_empty() {
                 return None;
             }
-            let key = (name.clone(), small(&service.id));
+            let key = (name.clone(), lowercase(&service.id));
             let mut service = Service { node: node.name.clone(), ..service.clone() };
             let earlier = self.services.get(&key);
             service.create_index = earlier.map_or(index, |earlier| earlier.create_index);
@@ -108,8 +108,8 @@ impl Model {
             }
         }
         for check in checks {
-            let of = if check.node.is_empty() { name.clone() } else { small(&check.node) };
-            let key = (of.clone(), small(&check.id));
+            let of = if check.node.is_empty() { name.clone() } else { lowercase(&check.node) };
+            let key = (of.clone(), lowercase(&check.id));
             let mut check = Check { node: self.nodes.get(&of)?.name.clone(), ..check.clone() };
             if check.id.is_empty() {
                 return None;
@@ -118,7 +118,7 @@ impl Model {
                 check.status = "critical".to_owned();
             }
             if !check.service_id.is_empty() {
-                check.service_name = self.services.get(&(of, small(&check.service_id)))?.name.clone();
+                check.service_name = self.services.get(&(of, lowercase(&check.service_id)))?.name.clone();
             }
             let earlier = self.checks.get(&key);
             check.create_index = earlier.map_or(index, |earlier| earlier.create_index);
@@ -132,28 +132,29 @@ impl Model {
     }
 
     fn instances(&self, name: &str) -> Vec<(&Node, &Service)> {
-        let of = self.services.iter().filter(|(_, service)| small(&service.name) == small(name));
+        let of = self.services.iter().filter(|(_, service)| lowercase(&service.name) == lowercase(name));
         of.map(|((node, _), service)| (&self.nodes[node], service)).collect()
     }
 
     fn checks_of(&self, service: &Service) -> Vec<Check> {
-        let id = small(&service.id);
+        let id = lowercase(&service.id);
         let of = |check: &Check| {
-            small(&check.node) == small(&service.node) && ["", &id].contains(&small(&check.service_id).as_str())
+            lowercase(&check.node) == lowercase(&service.node)
+                && ["", &id].contains(&lowercase(&check.service_id).as_str())
         };
         self.checks.values().filter(|check| of(check)).cloned().collect()
     }
 
     fn near<T>(&self, filter: &Filter, mut found: Vec<T>, node: impl Fn(&T) -> String) -> Vec<T> {
-        if let Some(from) = filter.near.as_ref().and_then(|near| self.places.get(&small(near))) {
-            let place = |item: &T| self.places.get(&small(&node(item)));
+        if let Some(from) = filter.near.as_ref().and_then(|near| self.places.get(&lowercase(near))) {
+            let place = |item: &T| self.places.get(&lowercase(&node(item)));
             found.sort_by_key(|item| place(item).map_or((true, None), |place| (false, Some(distance(from, place)))));
         }
         found
     }
 
     fn has_meta(&self, node: &str, meta: &Meta) -> bool {
-        let node = &self.nodes[&small(node)];
+        let node = &self.nodes[&lowercase(node)];
         meta.iter().all(|(key, value)| node.meta.get(key) == Some(value))
     }
 
@@ -166,9 +167,9 @@ impl Model {
         )))
     }
 
-    /// Returns a check as lists of checks have it.
+    /// Returns a check as it appears in check listings, with its service's tags.
     fn listed(&self, check: &Check) -> Check {
-        let service = self.services.get(&(small(&check.node), small(&check.service_id)));
+        let service = self.services.get(&(lowercase(&check.node), lowercase(&check.service_id)));
         Check { service_tags: service.and_then(|service| service.tags.clone()).unwrap_or_default(), ..check.clone() }
     }
 
@@ -176,7 +177,7 @@ impl Model {
     pub(crate) fn find(&self, query: StoreQuery<'_>) -> Response {
         let tagged = |service: &Service, tag: &Option<String>| match tag {
             None => true,
-            Some(tag) => service.tags.iter().flatten().any(|own| small(own) == small(tag)),
+            Some(tag) => service.tags.iter().flatten().any(|own| lowercase(own) == lowercase(tag)),
         };
         match query {
             StoreQuery::Catalog(catalog::Request::Nodes { filter, .. }) => {
@@ -206,17 +207,17 @@ impl Model {
                 Response::Instances(Read::new(self.near(filter, found.collect(), |found| found.node.name.clone())))
             }
             StoreQuery::Catalog(catalog::Request::Node { name, .. }) => {
-                let name = small(name);
+                let name = lowercase(name);
                 let of = self.services.iter().filter(|((node, _), _)| *node == name);
                 let services = of.map(|(_, service)| Arc::new(service.clone())).collect();
                 let node = self.nodes.get(&name).cloned().map(Arc::new);
                 Response::NodeServices(Read::new(node.map(|node| NodeServices { node, services })))
             }
             StoreQuery::Health(health::Request::Node { name, .. }) => {
-                self.checks_where(&Filter::default(), |check| small(&check.node) == small(name))
+                self.checks_where(&Filter::default(), |check| lowercase(&check.node) == lowercase(name))
             }
             StoreQuery::Health(health::Request::Checks { service, filter, .. }) => {
-                self.checks_where(filter, |check| small(&check.service_name) == small(service))
+                self.checks_where(filter, |check| lowercase(&check.service_name) == lowercase(service))
             }
             StoreQuery::Health(health::Request::State { state, filter, .. }) => {
                 self.checks_where(filter, |check| state == "any" || check.status == *state)
@@ -238,7 +239,7 @@ impl Model {
                 Response::HealthOf(Read::new(self.near(filter, found, |found| found.node.name.clone())))
             }
             StoreQuery::Coordinate(coordinate::Request::Nodes { .. }) => {
-                let place = |(name, coordinate): (&String, &Coordinate)| (small(name), coordinate.clone());
+                let place = |(name, coordinate): (&String, &Coordinate)| (lowercase(name), coordinate.clone());
                 let places =
                     self.places.iter().map(place).map(|(node, coordinate)| NodeCoordinate { node, coordinate });
                 Response::NodeCoordinates(Read::new(places.collect()))
@@ -247,9 +248,9 @@ impl Model {
         }
     }
 
-    /// Returns what a query depends on: its watchers must wake exactly when this changes.
-    pub(crate) fn about(&self, query: StoreQuery<'_>) -> About {
-        let mut about = About {
+    /// Returns the data that a query depends on. The query's watchers must wake exactly when this data changes.
+    pub(crate) fn about(&self, query: StoreQuery<'_>) -> Dependencies {
+        let mut about = Dependencies {
             nodes: Vec::new(),
             services: Vec::new(),
             checks: Vec::new(),
@@ -258,8 +259,8 @@ impl Model {
             places: BTreeMap::new(),
         };
         let plain = |node: &Node| Node { modify_index: Index(0), ..node.clone() };
-        let with_metas = |about: &mut About, checks: Vec<Check>| {
-            about.metas = checks.iter().map(|check| self.nodes[&small(&check.node)].meta.clone()).collect();
+        let with_metas = |about: &mut Dependencies, checks: Vec<Check>| {
+            about.metas = checks.iter().map(|check| self.nodes[&lowercase(&check.node)].meta.clone()).collect();
             about.checks = checks;
         };
         let checks = |which: &dyn Fn(&Check) -> bool| {
@@ -282,16 +283,16 @@ impl Model {
                 }
             }
             StoreQuery::Catalog(catalog::Request::Node { name, .. }) => {
-                let name = small(name);
+                let name = lowercase(name);
                 about.nodes.extend(self.nodes.get(&name).map(plain));
                 let of = self.services.iter().filter(|((node, _), _)| *node == name);
                 about.services.extend(of.map(|(_, service)| service.clone()));
             }
             StoreQuery::Health(health::Request::Node { name, .. }) => {
-                about.checks = checks(&|check| small(&check.node) == small(name));
+                about.checks = checks(&|check| lowercase(&check.node) == lowercase(name));
             }
             StoreQuery::Health(health::Request::Checks { service, .. }) => {
-                with_metas(&mut about, checks(&|check| small(&check.service_name) == small(service)));
+                with_metas(&mut about, checks(&|check| lowercase(&check.service_name) == lowercase(service)));
             }
             StoreQuery::Health(health::Request::State { state, .. }) => {
                 with_metas(&mut about, checks(&|check| state == "any" || check.status == *state));
@@ -309,7 +310,7 @@ impl Model {
         about
     }
 
-    /// Whether a query finds nothing, filters apart. Lists of everything always count as found.
+    /// Returns whether a query has no results, ignoring its filters. Catalog-wide lists never count as vacant.
     pub(crate) fn is_vacant(&self, query: StoreQuery<'_>) -> bool {
         let about = self.about(query);
         let listed = matches!(

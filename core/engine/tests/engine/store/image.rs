@@ -1,5 +1,5 @@
-//! Images of the store: they round-trip, damage is detected, and a restored image replaces everything without any index
-//! decreasing.
+//! Tests of store images: they round-trip, corruption is detected, and a restore replaces everything without decreasing
+//! any index.
 
 use std::collections::BTreeSet;
 
@@ -55,7 +55,7 @@ fn command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// A store that has applied an entry of raft's and these commands.
+/// Returns a store that has applied one raft-internal entry and then these commands.
 fn store(commands: Vec<Command>) -> Store {
     let mut store = Store::default();
     store.note_applied(Index(1));
@@ -150,7 +150,7 @@ fn answers(store: &Store) -> Vec<QueryResult> {
     queries().iter().map(|query| store.read(query).expect("a read")).collect()
 }
 
-/// All entries.
+/// Returns all key-value entries.
 fn dump(store: &Store) -> Vec<Entry> {
     let all = Request::List { prefix: Bytes::new(), read: ReadOptions::default() };
     let Some(QueryResult { reply: Ok(Response::KvEntries(Read { value: entries, .. })), .. }) = store.read(&all) else {
@@ -159,7 +159,7 @@ fn dump(store: &Store) -> Vec<Entry> {
     entries.iter().map(|entry| Entry::clone(entry)).collect()
 }
 
-/// Damage to the bytes of an image.
+/// A way to corrupt the bytes of an image.
 #[derive(Clone, Debug)]
 enum Damage {
     Flip(Pick, u8),
@@ -169,7 +169,7 @@ enum Damage {
     Repeat(Pick),
     Swap(Pick, Pick),
     Drop(Pick),
-    /// A piece of another store's image.
+    /// Replaces a chunk with one from another store's image.
     Graft(Pick),
 }
 
@@ -237,7 +237,7 @@ proptest! {
         let whole = pieces.concat();
         prop_assert!(decode(whole.chunks(chunk)).expect("any chunks") == store);
         prop_assert!(decode([whole]).expect("all at once") == store);
-        // Equal stores have equal images, whatever their history.
+        // Equal stores have equal images, regardless of their history.
         prop_assert_eq!(self::pieces(&decoded, piece_bytes), pieces);
     }
 
@@ -254,10 +254,10 @@ proptest! {
     }
 
     #[test]
-    fn pieces_fill_their_size(store in any_store(), piece_bytes in 100..500usize) {
+    fn chunks_are_filled_to_their_size(store in any_store(), piece_bytes in 100..500usize) {
         let pieces = pieces(&store, piece_bytes);
         let rows = &pieces[1..pieces.len() - 1];
-        // No row but a staged piece takes more than 130 bytes, and none more than 100 plus its data.
+        // No row is larger than 130 bytes, except for a staged chunk. The overhead of any row is at most 100 bytes.
         let (largest, staged) = (130, store.restoring().is_some());
         for (n, piece) in rows.iter().enumerate() {
             let payload = piece.len() - HEADER_BYTES;
@@ -286,7 +286,7 @@ proptest! {
         }
     }
 
-    /// Arbitrary rows with matching checksums.
+    /// Feeds the decoder corrupted rows that have valid checksums.
     #[test]
     fn resealed_rows_decode_or_are_refused(store in any_store(), flips in vec(any::<(Pick, u8)>(), 1..4)) {
         let mut pieces = pieces(&store, 300).into_iter().map(Vec::from).collect::<Vec<_>>();
@@ -343,7 +343,8 @@ proptest! {
         prop_assert!(decode(self::pieces(&store, 100)).expect("a sound store") == store);
     }
 
-    /// One server applies all steps, another one gets a snapshot of the first before each step.
+    /// One server applies all steps of a restore. Before each step, a second server starts from a snapshot of the first
+    /// server.
     #[test]
     fn restore_continues_after_a_snapshot(store in any_store(), image in any_store(), piece_bytes in 0..300usize) {
         let id = Uuid::from_u128(9);
@@ -361,7 +362,7 @@ proptest! {
     }
 }
 
-/// Corrects numbers, lengths, checksums and totals.
+/// Recomputes the chunk numbers, lengths, checksums and totals.
 fn reseal(mut pieces: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
     let (mut checksums, count) = (0, pieces.len());
     for (number, piece) in (0u32..).zip(&mut pieces) {
@@ -379,7 +380,7 @@ fn reseal(mut pieces: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
     pieces
 }
 
-/// Two keys, one deletion.
+/// Returns a store with two keys and one tombstone.
 fn small() -> Store {
     let mut store = store(vec![]);
     assert!(put(&mut store, "a", "1", Mode::Set) && put(&mut store, "b", "2", Mode::Set));
@@ -389,7 +390,7 @@ fn small() -> Store {
 }
 
 #[test]
-fn large_row_has_a_piece_of_its_own() {
+fn large_row_gets_a_separate_chunk() {
     assert_eq!(pieces(&Store::default(), 1000).len(), 2);
     let mut store = store(vec![]);
     for key in ["a", "c"] {
@@ -403,7 +404,7 @@ fn large_row_has_a_piece_of_its_own() {
     assert_eq!(pieces(&store, usize::MAX).len(), 3);
 }
 
-/// Version 1 is on disks, so it must not change by accident.
+/// Format version 1 exists on users' disks, so it must not change by accident.
 #[test]
 fn version_1_bytes_are_stable() {
     let bytes = pieces(&small(), 1000).concat();
@@ -461,11 +462,11 @@ fn inconsistent_rows_are_refused() {
     assert_eq!(reason(&|p| drop(p.remove(1))), "the totals in the end marker do not match the snapshot's contents");
     assert_eq!(reason(&|p| p[1].truncate(HEADER_BYTES)), "the chunk is empty");
     assert_eq!(reason(&|p| p[1].truncate(60)), "a row is malformed");
-    // The create index of an entry, then its modify index.
+    // Corrupt an entry's create index, modify index and lock holder.
     assert_eq!(reason(&|p| p[1][HEADER_BYTES + 1] = 0), "a key has an invalid create or modify index");
     assert_eq!(reason(&|p| p[1][HEADER_BYTES + 9] = 99), "a key has an invalid create or modify index");
     assert_eq!(reason(&|p| p[1][HEADER_BYTES + 33] = 1), "a lock is held by a session that does not exist");
-    // The tombstone's index, then its key.
+    // Corrupt the tombstone's index, and then its key.
     assert_eq!(reason(&|p| p[3][HEADER_BYTES + 1] = 99), "a key has an invalid deletion index");
     let buried_alive = |p: &mut Vec<Vec<u8>>| {
         p[3].truncate(HEADER_BYTES + 9);
@@ -486,7 +487,7 @@ fn image_with_lower_indexes_is_restored_above_them() {
     assert_eq!(store.index(), store.visible_index(), "there is room above: nothing is shifted");
     assert_eq!(dump(&store), entries);
     assert!(store.restored_at() > waiting);
-    // Check-and-set compares with the indexes of the image.
+    // Check-and-set uses the indexes from the image.
     assert!(!put(&mut store, "a", "no", Mode::Cas(waiting)));
     assert!(put(&mut store, "a", "yes", Mode::Cas(entries[0].modify_index)));
     let now = &dump(&store)[0];
@@ -514,7 +515,7 @@ fn image_with_higher_indexes_shifts_visible_indexes() {
     let settings = Autopilot { max_trailing_logs: 1, ..Autopilot::default() };
     apply(&mut store, Command::SetAutopilot { settings, cas: Some(Index(0)) });
     assert_eq!(store.autopilot().modify_index, store.visible_index());
-    // Restoring its own image shifts everything once more.
+    // Restoring the store's own image shifts the indexes again.
     let own = self::pieces(&store, 70);
     restore(&mut store, Uuid::from_u128(2), &own).unwrap().response.unwrap();
     assert!(store.restored_at() > Index(1_000_006));
@@ -539,7 +540,7 @@ fn restore_wakes_all_watchers() {
 }
 
 #[test]
-fn late_copies_of_steps_restore_nothing_from_version_9_on() {
+fn late_duplicate_steps_restore_nothing_from_version_9_on() {
     for (to, keys) in [(Protocol::V8, 0), (Protocol::V9, 1)] {
         let (id, image, mut store) = (Uuid::from_u128(1), pieces(&store(vec![]), 70), store(vec![]));
         apply(&mut store, Command::Upgrade { to });
@@ -572,10 +573,10 @@ fn restore_steps_out_of_order_are_refused() {
     assert_eq!(step(&mut store, other, Step::Abort), done);
     assert_eq!(step(&mut store, id, end()), interrupted, "not all pieces are there");
     assert_eq!(store.restoring(), Some((id, 2, Index(7))), "none of this disturbs it");
-    // Another restore aborts it.
+    // Starting another restore aborts the current one.
     assert_eq!(step(&mut store, other, piece(0)), done);
     assert_eq!(step(&mut store, id, piece(2)), interrupted);
-    // The first piece restarts the restore.
+    // Sending the first chunk again restarts the restore.
     stage(&mut store, id, &image).unwrap();
     stage(&mut store, id, &image).unwrap();
     assert_eq!(store.kv_len(), 0, "nothing has changed so far");
@@ -607,24 +608,24 @@ fn damaged_image_changes_nothing() {
         step(&mut store, id, Step::Piece { number: 3, bytes: image[3].clone() }),
         Err(Error::RestoreInterrupted)
     );
-    // All pieces but the last.
+    // The last chunk is missing.
     let short = &image[..image.len() - 1];
     let applied = restore(&mut store, id, short).unwrap();
     assert!(matches!(&applied.response, Err(Error::MalformedImage(text)) if text.contains("truncated")), "{applied:?}");
     assert!(applied.touched.is_empty());
     assert_eq!(store.restoring(), None);
-    // Trailing bytes.
+    // The image has trailing bytes.
     let long = [&image[..], &image[..1]].concat();
     assert!(matches!(restore(&mut store, id, &long), Err(Error::MalformedImage(_))));
     assert!(matches!(stage(&mut store, id, &[Bytes::from_static(b"{}")]), Err(Error::MalformedImage(_))));
-    // Well-formed, but with indexes beyond any log.
+    // The image is well-formed, but its indexes are too large.
     let mut far = Store::default();
     far.note_applied(Index(u64::MAX - 1));
     let applied = restore(&mut store, id, &pieces(&far, 70)).unwrap();
     assert!(matches!(&applied.response, Err(Error::MalformedImage(text)) if text.contains("too large")), "{applied:?}");
     assert_eq!((answers(&store), dump(&store)), before);
     assert_eq!((store.restoring(), store.restored_at()), (None, Index(0)));
-    // None of this prevents the restore of a sound image, however it is split.
+    // A valid image can still be restored afterwards, however it is split.
     let whole = Bytes::from(image.concat());
     let parts: Vec<Bytes> = (0..whole.len()).step_by(33).map(|at| whole.slice(at..whole.len().min(at + 33))).collect();
     restore(&mut store, id, &parts).unwrap().response.unwrap();

@@ -1,6 +1,5 @@
-//! The store against a plain model: whatever commands come, every read answers as a naive scan of a
-//! `BTreeMap` would, indexes never run backwards, and whoever waits is woken when its result changes and
-//! only then.
+//! Tests of the key-value table against a simple model. For any sequence of commands, reads match a naive scan of a
+//! `BTreeMap`, indexes never decrease, and watchers wake exactly when their result changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,10 +14,11 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-/// Few letters, so that keys collide. No prefix of the last one has a successor.
+/// A small alphabet, so that keys collide. It includes `0xff`, because a prefix that consists only of `0xff` bytes has
+/// no upper bound.
 const LETTERS: &[u8] = b"ab/\xff";
 
-/// A command whose indexes depend on the store.
+/// A template for a command. Its indexes are filled in from the current state.
 #[derive(Clone, Debug)]
 enum Step {
     Put {
@@ -45,16 +45,16 @@ enum Step {
     Reap {
         up_to: Guess,
     },
-    /// An entry of raft's own.
+    /// A raft-internal entry without a command.
     Skip,
 }
 
-/// An index that a client gives.
+/// An index that a client passes.
 #[derive(Clone, Debug)]
 enum Guess {
-    /// The key's modify index; of a missing one 0.
+    /// The key's modify index, or 0 if the key is missing.
     Right,
-    /// A little before the present.
+    /// An earlier index. The value is the number of entries to go back from the last applied entry.
     Ago(u64),
     Exactly(u64),
 }
@@ -127,7 +127,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A plain model of the store.
+/// A simple model of the key-value table.
 #[derive(Clone, Debug, Default)]
 struct Model {
     applied: u64,
@@ -159,7 +159,7 @@ impl Model {
                 }
                 Ok(holds)
             }
-            // There are no sessions here: see `sessions.rs`.
+            // This model has no sessions. `sessions.rs` tests them.
             Command::Kv(Kv::Put { mode: Mode::Lock { session, .. }, .. }) => {
                 Err(Error::InvalidSession(session.to_string()))
             }
@@ -259,7 +259,8 @@ fn fold(key: &Bytes, from: usize, separator: &[u8]) -> Bytes {
     end.map_or(key.clone(), |at| key.slice(..at + separator.len()))
 }
 
-/// Every read of every key of up to two letters, and of the keys in these steps.
+/// Returns every kind of read for each test key. The test keys are all keys of up to two letters, and the keys in
+/// `steps`.
 fn queries(steps: &[Step]) -> Vec<Request> {
     let mut names: BTreeSet<Bytes> = BTreeSet::from([Bytes::new()]);
     for first in LETTERS {
@@ -302,7 +303,7 @@ struct Trial {
     model: Model,
     queries: Vec<Request>,
     watches: Watches,
-    /// For each query its last answer and the entries that it covers.
+    /// The last result of each query, and the entries that the query covers.
     last: Vec<(QueryResult, Vec<Entry>)>,
 }
 
@@ -335,7 +336,7 @@ impl Trial {
         self.check(index, &applied.touched, reaps)
     }
 
-    /// Compares all answers with the model's and with those before `index`.
+    /// Compares every query result with the model. Also compares it with the same query's result before `index`.
     fn check(&mut self, index: Index, touched: &[StoreChange], reaps: bool) -> Result<(), TestCaseError> {
         prop_assert_eq!(self.store.index(), index);
         prop_assert_eq!(self.store.kv_len(), self.model.entries.len());
@@ -411,7 +412,7 @@ proptest! {
             let (outcome, _) = model.apply(index, &command);
             let (bytes, needed) = command.encode();
         let decoded = Command::decode(&bytes, needed).expect("a command survives the log");
-            // With a clone of its last state, this one never changes anything in place.
+            // Holding a clone forces `other` to copy on every write instead of updating in place.
             let view = other.clone();
             let applied = one.apply(index, command);
             prop_assert_eq!(&applied, &other.apply(index, decoded));
@@ -444,7 +445,7 @@ fn writes_are_not_queries() {
     assert_eq!(store.read(&Request::DeleteTree { prefix: Bytes::new() }), None);
 }
 
-/// Many keys, so that the maps grow several levels, split and merge.
+/// Uses enough keys that the trees grow to several levels, split and merge.
 #[test]
 fn large_table_stays_ordered() {
     const KEYS: u64 = 20_000;

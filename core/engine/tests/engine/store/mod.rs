@@ -1,4 +1,4 @@
-//! The replicated state, compared with plain models.
+//! Tests that compare the store with simple models.
 
 mod catalog;
 mod catalog_model;

@@ -1,4 +1,4 @@
-//! The store's sessions, locks and lock delays against a plain model.
+//! Tests of the store's sessions, locks and lock delays against a simple model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,9 +21,9 @@ const SESSIONS: u128 = 4;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// A node, perhaps with a check in this state.
+    /// Registers a node, optionally with a check. The flag is true if the check is critical.
     Register(usize, Option<(usize, bool)>),
-    /// A check of a node, or the node with all that is on it.
+    /// Deregisters one check of a node, or the whole node.
     Deregister(usize, Option<usize>),
     Create {
         id: u128,
@@ -33,7 +33,7 @@ enum Step {
         delay: bool,
     },
     Destroy(u128),
-    /// Authorized by a leader that had applied all but so many of the last entries.
+    /// Acquires a lock. `behind` is the number of recent entries that the leader had not checked for lock delays.
     Lock {
         key: usize,
         id: u128,
@@ -75,7 +75,7 @@ struct Held {
 
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Model {
-    /// Whether each check of each node is critical.
+    /// The nodes and their checks. The flag is true if a check is critical.
     nodes: BTreeMap<String, BTreeMap<String, bool>>,
     sessions: BTreeMap<SessionId, Session>,
     keys: BTreeMap<&'static str, Held>,
@@ -143,7 +143,7 @@ fn put(key: &'static str, mode: Mode) -> Command {
     Kv::Put { key: Bytes::from_static(key.as_bytes()), value: Bytes::new(), flags: 0, mode }.into()
 }
 
-/// Takes a step in store and model, and compares the responses.
+/// Applies a step to the store and the model, and compares the responses.
 fn take(store: &mut Store, model: &mut Model, step: Step) -> Vec<StoreChange> {
     let at = store.visible_index().next();
     let yes = Ok(Response::Done(true));
@@ -230,7 +230,7 @@ fn take(store: &mut Store, model: &mut Model, step: Step) -> Vec<StoreChange> {
     applied.touched
 }
 
-/// Panics unless the store holds what the model does.
+/// Asserts that the store matches the model.
 fn compare(store: &Store, model: &Model) {
     let sessions: BTreeMap<SessionId, Session> =
         store.sessions().map(|session| (session.id, Session::clone(session))).collect();
@@ -255,7 +255,7 @@ fn compare(store: &Store, model: &Model) {
     assert_eq!(found, expected);
 }
 
-/// All queries about sessions.
+/// Returns all session queries.
 fn queries() -> Vec<Request> {
     let read = ReadOptions::default;
     let info = (0..SESSIONS).map(|id| Request::Info { id: session_id(id).to_string(), read: read() });

@@ -1,4 +1,4 @@
-//! The store's tokens against a plain model.
+//! Tests of the store's tokens against a simple model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,7 +37,7 @@ enum Step {
     Reap {
         behind: u64,
     },
-    /// Restores an image of the store as of so many steps ago.
+    /// Restores an image of the store from `behind` steps ago.
     Restore {
         behind: usize,
     },
@@ -78,7 +78,7 @@ fn token(id: &str, rules: Option<&Rules>) -> Token {
     }
 }
 
-/// Returns the expected access of a token to a key.
+/// Returns the access that a token should have to a key.
 fn expected(rules: Option<&Rules>, silent: Access, key: &str) -> Access {
     let Some(rules) = rules else { return Access::Write };
     let longest = rules.iter().filter(|(prefix, _)| key.starts_with(**prefix)).max_by_key(|(prefix, _)| prefix.len());
@@ -175,7 +175,7 @@ fn take(store: &mut Store, model: &mut Model, past: &[(Store, Model)], step: Ste
     touched
 }
 
-/// All queries about tokens.
+/// Returns all token queries.
 fn queries() -> Vec<Request> {
     let read = ReadOptions::default;
     let info = IDS.into_iter().chain(["never"]).map(|id| Request::Info { id: id.to_owned(), read: read() });

@@ -1,4 +1,4 @@
-//! Encodings: released agents can read what this version writes.
+//! Tests that released agents can read the encodings that this version writes.
 
 mod samples;
 

@@ -1,4 +1,4 @@
-//! The log is what released agents read and write.
+//! Tests that the log format matches the samples written by released agents.
 
 use lictor_core::file::FileOp;
 use lictor_core::id::{Index, PeerId, Term, WriteSeq};
@@ -9,7 +9,7 @@ use lictor_samples::{assert_same, each_variant, read};
 const LOG: &str = include_str!("../../../samples/log-2.txt");
 
 #[test]
-fn log_is_that_of_version_2() {
+fn log_matches_the_version_2_samples() {
     let payloads = each_variant::<Payload>();
     let entries: Vec<Entry> = (1..)
         .zip(&payloads)

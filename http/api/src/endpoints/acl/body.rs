@@ -1,4 +1,5 @@
-//! Decoding of tokens, policies and roles from request bodies. Unknown fields are rejected, because they may be intended as restrictions.
+//! Decodes tokens, policies and roles from request bodies. Unknown fields are rejected, because the client may have
+//! meant them to restrict access.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -14,21 +15,23 @@ use crate::fields::{self, Fields};
 use crate::go_json;
 use crate::response::Refusal;
 
-/// Fields accepted for all kinds of record. Clients send back the fields that they have read.
+/// The fields that every record type accepts. Clients include these fields when they write back a record that they have
+/// read.
 pub(super) const COMMON: &[&str] = &["Description", "Hash", "CreateIndex", "ModifyIndex", "Namespace", "Partition"];
 
-/// Length of a timestamp with nanoseconds and a zone offset. A longer `ExpirationTime` is returned in canonical form, not as written.
+/// The length of the longest normal timestamp, which has nanoseconds and a zone offset. If a client sends a longer
+/// `ExpirationTime`, responses show the canonical form instead of the client's text.
 const LONGEST_TIME: usize = "2006-01-02T15:04:05.999999999+07:00".len();
 
-/// Fields of tokens and roles.
+/// The fields that grant permissions to tokens and roles.
 const GRANTS: &[&str] = &["Policies", "ServiceIdentities", "NodeIdentities", "TemplatedPolicies"];
 
-/// Returns the refusal for a malformed request, in Consul's wording.
+/// Returns the error for a malformed request, in Consul's wording.
 pub(super) fn bad(why: impl std::fmt::Display) -> Refusal {
     Refusal::bad_request(format!("Bad request: {why}"))
 }
 
-/// Returns the refusal for a request that is well-formed but invalid.
+/// Returns the error for a request that is well-formed but invalid.
 pub(super) fn invalid(why: impl Into<String>) -> Refusal {
     Refusal::of(&Error::Invalid(why.into()))
 }
@@ -160,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_is_the_same_in_any_zone() {
+    fn timestamps_parse_in_any_time_zone() {
         for text in ["1970-01-02T00:00:00.5Z", "1970-01-02T05:30:00.500+05:30", "1970-01-01T16:00:00.5-08:00"] {
             assert_eq!(time(text), Some(Duration::from_millis(86_400_500)), "{text}");
         }
@@ -170,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn restriction_that_is_not_understood_is_refused() {
+    fn unsupported_restrictions_are_rejected() {
         for body in [
             r#"{"ExpirationTLL": "1h"}"#,
             r#"{"ServiceIdentities": [{"ServiceName": "a", "Datacenter": "dc1"}]}"#,

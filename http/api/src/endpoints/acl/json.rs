@@ -1,4 +1,4 @@
-//! The records of access control in Consul's JSON. List responses omit secrets, rules and configurations.
+//! Converts ACL records to Consul's JSON format. List responses omit secrets, rules and auth method configurations.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -48,13 +48,14 @@ pub(crate) fn list(records: &Records) -> Vec<Value> {
     }
 }
 
-fn token(token: &Token, is_whole: bool) -> Value {
+fn token(token: &Token, is_detailed: bool) -> Value {
     let details = token.details.clone().unwrap_or_default();
     let mut json = json!({ "Description": token.name, "Local": details.local_to.is_some() });
     add_grants(&mut json, &details.grants);
     add_text(&mut json, "AuthMethod", &details.auth_method);
-    seal(&mut json, &token.rules, token.create_index, token.modify_index);
-    // A cloned token inherits the spelling of its source, but has a different accessor ID.
+    add_hash_and_indexes(&mut json, &token.rules, token.create_index, token.modify_index);
+    // Use the client's original text only if it parses to this token's accessor ID. A cloned token inherits its
+    // source's `Spelling`, but has a different accessor ID.
     let Spelling { accessor: written, expires: written_time, .. } = &details.spelling;
     let is_written = written.parse() == Ok(token.accessor());
     json["AccessorID"] = if is_written { json!(written) } else { json!(token.accessor()) };
@@ -63,23 +64,23 @@ fn token(token: &Token, is_whole: bool) -> Value {
         let is_written = super::body::time(written_time) == Some(expires);
         json["ExpirationTime"] = if is_written { written_time.clone() } else { time(expires) }.into();
     }
-    if is_whole {
+    if is_detailed {
         json["SecretID"] = json!(token.id);
     }
     match &*token.rules {
         "" => {}
-        rules if is_whole => json["Rules"] = rules.into(),
+        rules if is_detailed => json["Rules"] = rules.into(),
         _ if token.auth_method().is_some() => {}
         _ => json["Legacy"] = true.into(),
     }
     json
 }
 
-fn policy(policy: &Policy, is_whole: bool) -> Value {
+fn policy(policy: &Policy, is_detailed: bool) -> Value {
     let mut json = json!({ "ID": policy.id, "Name": policy.name, "Description": policy.description });
     add_list(&mut json, "Datacenters", &policy.rules.datacenters, |name| json!(name));
-    seal(&mut json, &policy.rules.text, policy.create_index, policy.modify_index);
-    if is_whole {
+    add_hash_and_indexes(&mut json, &policy.rules.text, policy.create_index, policy.modify_index);
+    if is_detailed {
         json["Rules"] = json!(policy.rules.text);
     } else if policy.rules.datacenters.is_empty() {
         json["Datacenters"] = Value::Null;
@@ -90,11 +91,11 @@ fn policy(policy: &Policy, is_whole: bool) -> Value {
 fn role(role: &Role) -> Value {
     let mut json = json!({ "ID": role.id, "Name": role.name, "Description": role.description });
     add_grants(&mut json, &role.grants);
-    seal(&mut json, "", role.create_index, role.modify_index);
+    add_hash_and_indexes(&mut json, "", role.create_index, role.modify_index);
     json
 }
 
-fn auth_method(method: &AuthMethod, is_whole: bool) -> Value {
+fn auth_method(method: &AuthMethod, is_detailed: bool) -> Value {
     let mut json = json!({
         "Name": method.name,
         "Type": method.kind,
@@ -107,7 +108,7 @@ fn auth_method(method: &AuthMethod, is_whole: bool) -> Value {
     if !method.max_token_ttl.is_zero() {
         json["MaxTokenTTL"] = duration::format(method.max_token_ttl).into();
     }
-    if is_whole {
+    if is_detailed {
         json["Config"] = serde_json::from_str(&method.config).unwrap_or_default();
     }
     json
@@ -130,7 +131,7 @@ fn binding_rule(rule: &BindingRule) -> Value {
     json
 }
 
-/// Adds a string unless it is empty.
+/// Adds a string field to `json` unless the string is empty.
 fn add_text(json: &mut Value, name: &str, text: &str) {
     if !text.is_empty() {
         json[name] = text.into();
@@ -154,15 +155,16 @@ fn add_grants(json: &mut Value, grants: &Grants) {
     );
 }
 
-/// Adds a list unless it is empty.
+/// Adds a list field to `json` unless the list is empty.
 fn add_list<T>(json: &mut Value, name: &str, items: &[T], convert: impl Fn(&T) -> Value) {
     if !items.is_empty() {
         json[name] = items.iter().map(convert).collect();
     }
 }
 
-/// Adds the indexes, and a hash of `rules` and of the fields already in `json`.
-fn seal(json: &mut Value, rules: &str, created: Index, modified: Index) {
+/// Adds a hash and the create and modify indexes to `json`. The hash covers `rules` and the fields that `json` already
+/// has.
+fn add_hash_and_indexes(json: &mut Value, rules: &str, created: Index, modified: Index) {
     json["Hash"] = STANDARD.encode(Sha256::new().chain_update(json.to_string()).chain_update(rules).finalize()).into();
     json["CreateIndex"] = created.0.into();
     json["ModifyIndex"] = modified.0.into();

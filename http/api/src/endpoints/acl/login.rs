@@ -1,4 +1,5 @@
-//! Auth methods, binding rules, `login` and `logout`. These requests go to the datacenter that `?dc` names.
+//! The routes for auth methods, binding rules, `login` and `logout`. These requests go to the datacenter that `?dc`
+//! names.
 
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ pub(crate) fn read_method(form: Form<'_>) -> Parsing {
     query(form, ONE, || method_name(form).map(Query::AuthMethod))
 }
 
-/// Parses a request that creates or replaces an auth method. The path, the body or both name the method.
+/// Parses a request that creates or replaces an auth method. The method's name can be in the path, in the body, or in
+/// both.
 pub(crate) fn set_method(form: Form<'_>) -> Parsing {
     change(form, || {
         let mut method = decoded(&form.body()?, "AuthMethod", method)?;
@@ -48,7 +50,7 @@ pub(crate) fn read_rule(form: Form<'_>) -> Parsing {
     query(form, ONE, || rule_id(form).map(Query::BindingRule))
 }
 
-/// Parses a request that creates a binding rule, or replaces the one that the path names.
+/// Parses a request that creates a binding rule, or replaces the rule named in the path.
 pub(crate) fn set_rule(form: Form<'_>) -> Parsing {
     change(form, || {
         let mut rule = decoded(&form.body()?, "BindingRule", rule)?;
@@ -72,7 +74,7 @@ pub(crate) fn login(form: Form<'_>) -> Parsing {
     })
 }
 
-/// Parses a logout. A request without a token must not delete the agent's default token.
+/// Parses a logout. A request without a token is rejected, because it would otherwise delete the agent's default token.
 pub(crate) fn logout(form: Form<'_>) -> Parsing {
     change(form, || {
         let secret = form.token.filter(|secret| !secret.is_empty()).ok_or_else(|| Refusal::of(&Error::UnknownToken))?;

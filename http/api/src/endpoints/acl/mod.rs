@@ -1,4 +1,5 @@
-//! `/v1/acl/*`: tokens, policies and roles. This file has the routes of Consul 0.7, which identify a token by its secret.
+//! `/v1/acl/*`: tokens, policies and roles. This file contains the legacy routes of Consul 0.7, which identify a token
+//! by its secret.
 
 mod body;
 pub(crate) mod json;
@@ -17,7 +18,7 @@ use crate::form::{ApiCall, Form, Parsed, Parsing, Shape, decoded, required};
 use crate::response::Refusal;
 use crate::types::AclReplicationJson;
 
-/// Go's zero time, which Consul shows for an event that never happened.
+/// Go's zero time, which Consul shows for an event that has never happened.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
 pub(crate) fn create(form: Form<'_>) -> Parsing {
@@ -36,7 +37,8 @@ pub(crate) fn update(form: Form<'_>) -> Parsing {
     set(datacenter, new_token)
 }
 
-/// Returns a call that writes a token. Rules that would be ignored are rejected here, because every server applies a proposal as it is.
+/// Returns a call that writes a token. Fails if the token has rules that would be silently ignored. The rules are
+/// checked here because servers apply a proposal unchanged.
 fn set(datacenter: &str, new_token: NewToken) -> Parsing {
     if Kind::parse(&new_token.kind) == Some(Kind::Client) {
         Policy::check_words(&new_token.rules).map_err(|BadRules(why)| Refusal::bad_request(why))?;
@@ -66,7 +68,7 @@ pub(crate) fn list(form: Form<'_>) -> Parsing {
     call(datacenter(form)?, Request::List { read: form.params.read_options()? }, Shape::Read)
 }
 
-/// Parses a request for the status of token replication from another datacenter.
+/// Parses a request for the replication status. Replication copies tokens from another datacenter.
 pub(crate) fn replication(form: Form<'_>) -> Parsing {
     datacenter(form)?;
     form.params.read_options()?;
@@ -78,7 +80,7 @@ pub(crate) fn datacenter(form: Form<'_>) -> Result<&str, Refusal> {
     form.acl_datacenter.ok_or_else(|| Refusal::of(&Error::AclDisabled))
 }
 
-/// Returns a call to the datacenter that stores the tokens, regardless of `?dc`.
+/// Returns a call addressed to the datacenter that stores the tokens. `?dc` is ignored.
 fn call(datacenter: &str, request: Request, shape: Shape) -> Parsing {
     Ok(Parsed::Call(ApiCall { request: request.into(), datacenter: Some(datacenter.to_owned()), shape }))
 }
@@ -123,7 +125,7 @@ impl AclReplicationJson {
     }
 }
 
-/// ACL token, in Consul's JSON.
+/// A legacy ACL token in Consul's JSON format.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct TokenJson<'t> {
@@ -150,7 +152,7 @@ impl<'t> From<&'t Token> for TokenJson<'t> {
     }
 }
 
-/// ID of a token that was created or changed.
+/// The ID of a token that was created or updated.
 #[derive(Serialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub(crate) struct TokenIdJson<'t> {
@@ -203,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_that_would_count_as_absent_are_refused() {
+    fn rules_that_would_be_ignored_are_rejected() {
         let body = |kind: &str, rules: &str| json!({ "ID": "a", "Type": kind, "Rules": rules }).to_string();
         for route in ["create", "update"] {
             let (status, text) = set(route, &body("client", "acl = \"write\"")).unwrap_err();
@@ -230,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn replication_is_told_with_times_of_the_clock() {
+    fn replication_status_uses_wall_clock_times() {
         let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_480_000_060);
         let shown = |status: &Replication| serde_json::to_value(AclReplicationJson::new(status, now)).unwrap();
         let off = json!({

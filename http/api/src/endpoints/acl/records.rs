@@ -61,7 +61,7 @@ pub(crate) fn tokens(form: Form<'_>) -> Parsing {
     })
 }
 
-/// Parses a request that creates a policy, or replaces the one that the path names.
+/// Parses a request that creates a policy, or replaces the policy named in the path.
 pub(crate) fn set_policy(form: Form<'_>) -> Parsing {
     change(form, || {
         let policy = decoded(&form.body()?, "Policy", body::policy)?;
@@ -82,7 +82,7 @@ pub(crate) fn policies(form: Form<'_>) -> Parsing {
     query(form, Shape::Read, || Ok(Query::Policies))
 }
 
-/// Parses a request that creates a role, or replaces the one that the path names.
+/// Parses a request that creates a role, or replaces the role named in the path.
 pub(crate) fn set_role(form: Form<'_>) -> Parsing {
     change(form, || {
         let role = decoded(&form.body()?, "Role", body::role)?;
@@ -180,7 +180,7 @@ pub(super) fn named_id(name: &[u8], what: &str) -> Result<Uuid, Refusal> {
     }
 }
 
-/// Returns the policy or role that the path names, by its ID or by its name.
+/// Returns a link to the policy or role that the path identifies by ID or by name.
 fn link(form: Form<'_>, what: &str) -> Result<Link, Refusal> {
     match form.name {
         name if !form.route.path.ends_with("/name/") => named_id(name, what).map(Link::from),
@@ -189,13 +189,13 @@ fn link(form: Form<'_>, what: &str) -> Result<Link, Refusal> {
     }
 }
 
-/// Returns the ID of the policy or role to write, or the nil UUID to create one.
+/// Returns the ID of the record to write, or the nil UUID if the request creates a new record.
 pub(super) fn written_id(form: Form<'_>, in_body: Uuid, what: &str) -> Result<Uuid, Refusal> {
-    let small = what.to_ascii_lowercase();
+    let lowercase = what.to_ascii_lowercase();
     match form.name {
         [] if in_body.is_nil() => Ok(in_body),
-        [] => Err(bad(format!("Cannot specify the ID when creating a new {small}"))),
-        name => same_id(named_id(name, &small)?, in_body, what),
+        [] => Err(bad(format!("Cannot specify the ID when creating a new {lowercase}"))),
+        name => same_id(named_id(name, &lowercase)?, in_body, what),
     }
 }
 

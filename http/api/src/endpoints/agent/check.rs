@@ -1,4 +1,4 @@
-//! Checks registered with the agent.
+//! `/v1/agent/checks` and `/v1/agent/check/*`: the health checks that are registered with this agent.
 
 use lictor_core::api::agent::{CheckDefinition, Request};
 use lictor_core::api::catalog::Check;
@@ -21,11 +21,11 @@ pub(crate) fn list(form: Form<'_>) -> Parsing {
 pub(crate) fn register(form: Form<'_>) -> Parsing {
     let read = |value: &Value| {
         let definition = definition::check(value)?;
-        let judged = definition::judge_check(value, &definition, Origin::Client);
-        Ok((definition, judged))
+        let validated = definition::judge_check(value, &definition, Origin::Client);
+        Ok((definition, validated))
     };
-    let (definition, judged) = parsed(&form.body()?, read)?;
-    (form.remark)(judged.map_err(Refusal::bad_request)?);
+    let (definition, validated) = parsed(&form.body()?, read)?;
+    (form.remark)(validated.map_err(Refusal::bad_request)?);
     let token = form.token.map_or(definition.token, str::to_owned);
     let definition = CheckDefinition { token, ..definition };
     form.call_here(Request::RegisterCheck(Box::new(definition)), Shape::Empty)
@@ -60,7 +60,7 @@ pub(crate) fn update(form: Form<'_>) -> Parsing {
     form.call_here(Request::UpdateCheck { id: text(form.name), status, output }, Shape::Empty)
 }
 
-/// JSON object of the agent's checks by ID.
+/// Serializes the agent's checks as a JSON object keyed by ID.
 pub(crate) struct LocalChecksJson<'c>(pub(crate) &'c [Check]);
 
 impl Serialize for LocalChecksJson<'_> {

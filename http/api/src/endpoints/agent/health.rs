@@ -22,21 +22,21 @@ pub(crate) fn by_id(form: Form<'_>) -> Parsing {
         known: String::new(),
         wait: None,
     };
-    form.call_here(request, Shape::Own(if wants_word(form) { respond::<false, true> } else { respond::<false, false> }))
+    form.call_here(request, Shape::Own(if wants_text(form) { respond::<false, true> } else { respond::<false, false> }))
 }
 
 pub(crate) fn by_name(form: Form<'_>) -> Parsing {
     form.check_method()?;
     let request = Request::ServicesNamed(required(form.name, "Bad request: Missing service Name")?);
-    form.call_here(request, Shape::Own(if wants_word(form) { respond::<true, true> } else { respond::<true, false> }))
+    form.call_here(request, Shape::Own(if wants_text(form) { respond::<true, true> } else { respond::<true, false> }))
 }
 
-fn wants_word(form: Form<'_>) -> bool {
+fn wants_text(form: Form<'_>) -> bool {
     let accepts_text = || form.headers.get(ACCEPT).is_some_and(|kind| kind.as_bytes().starts_with(b"text/plain"));
     form.params.text("format").map_or_else(accepts_text, |format| format == "text")
 }
 
-fn respond<const BY_NAME: bool, const AS_WORD: bool>(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
+fn respond<const BY_NAME: bool, const AS_TEXT: bool>(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
     let (found, status, reason) = match reply {
         Ok(Response::LocalHealth(found)) => {
             let word = worst(found.iter().flat_map(|(_, checks)| checks));
@@ -54,7 +54,7 @@ fn respond<const BY_NAME: bool, const AS_WORD: bool>(reply: &Reply, target: Targ
         _ => return None,
     };
     let mut all = found.iter().map(|(service, checks)| instance(service, checks, target.datacenter));
-    let mut response = match (AS_WORD, BY_NAME) {
+    let mut response = match (AS_TEXT, BY_NAME) {
         (true, _) => response::plain(status, reason.clone()),
         (false, true) => response::json(&all.collect::<Vec<_>>(), target),
         (false, false) => response::json(

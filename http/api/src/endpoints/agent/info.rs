@@ -1,4 +1,4 @@
-//! `/v1/agent/self`: configuration, membership and statistics of the agent.
+//! `/v1/agent/self`: the agent's configuration, membership and statistics.
 
 use std::net::SocketAddr;
 
@@ -39,7 +39,8 @@ pub(crate) fn agent_info(info: &AgentInfo, options: &Options) -> Value {
     })
 }
 
-/// Returns the Consul version whose API is served. Clients use it to decide which features they can use.
+/// Returns the version of Consul's API that the agent serves. Clients use the version to decide which features they can
+/// use.
 fn api_version() -> &'static str {
     COMPATIBLE_BUILD.split_once(':').map_or(COMPATIBLE_BUILD, |(version, _)| version)
 }
@@ -50,8 +51,8 @@ fn primary_datacenter(settings: &Settings) -> &str {
 
 /// Returns the `DebugConfig` section, which Consul introduced in release 1.0.
 fn debug_config(settings: &Settings, options: &Options) -> Value {
-    /// Connections that a client can rely on if no limit is configured. This is Consul's limit; Lictor allows more if there is spare
-    /// capacity.
+    /// The per-client connection limit that the agent reports if none is configured. The value is Consul's limit, and a
+    /// client can rely on getting this many connections. Lictor allows more if it has spare capacity.
     const CONNECTIONS: usize = 200;
     // Consul converts `bootstrap_expect = 1` to bootstrap mode.
     let is_alone = settings.bootstrap_expect == 1;
@@ -102,7 +103,7 @@ fn debug_config(settings: &Settings, options: &Options) -> Value {
     json
 }
 
-/// Returns the configuration section. Features that Lictor does not have are shown as off.
+/// Returns the `Config` section. Features that Lictor does not have are shown as disabled.
 fn config(settings: &Settings, tls: &TlsSettings) -> Value {
     json!({
         "ACLDatacenter": settings.acl_datacenter,

@@ -1,17 +1,19 @@
-//! Members of the gossip pools.
+//! Converts gossip members to JSON for `/v1/agent/members` and `/v1/agent/self`.
 
 use lictor_core::api::agent::Member;
 use lictor_core::config::{BUILD_TAG, DATACENTER_ID_TAG, EXEC_TAG, IN_MEMORY_TAG};
 
 use crate::types::MemberJson;
 
-/// Versions of serf's protocol: lowest, highest and current. Serf's own clients read them.
+/// The memberlist protocol versions that members report, as (minimum, maximum, current). Serf clients read these
+/// values.
 pub(super) const PROTOCOL: (u8, u8, u8) = (1, 5, 2);
-/// Versions of Consul's messages within serf: lowest, highest and current.
+/// The Serf protocol versions that members report, as (minimum, maximum, current). Serf is memberlist's "delegate".
 const DELEGATE: (u8, u8, u8) = (2, 4, 4);
 
-/// Returns whether Consul's members also have this tag. All tags related to datacenter IDs share one prefix.
-fn is_consuls(tag: &str) -> bool {
+/// Returns `true` if a tag also exists in Consul, and `false` if it is specific to Lictor. All tags related to
+/// datacenter IDs share one prefix.
+fn is_consul_tag(tag: &str) -> bool {
     ![EXEC_TAG, IN_MEMORY_TAG, lictor_core::backup::TAG].contains(&tag)
         && !tag.starts_with(DATACENTER_ID_TAG)
         && !tag.starts_with(BUILD_TAG)
@@ -20,7 +22,7 @@ fn is_consuls(tag: &str) -> bool {
 impl<'m> MemberJson<'m> {
     /// Converts a member. Tags specific to Lictor are omitted unless `all_tags` is set.
     pub(super) fn new(member: &'m Member, all_tags: bool) -> Self {
-        let tags = member.tags.iter().filter(|(name, _)| all_tags || is_consuls(name));
+        let tags = member.tags.iter().filter(|(name, _)| all_tags || is_consul_tag(name));
         Self {
             name: &member.name,
             addr: member.address,

@@ -1,5 +1,5 @@
-//! `/v1/agent/*`: requests to the receiving agent, regardless of `?dc`. Reads and some writes accept any method, because older and newer
-//! clients use different methods.
+//! `/v1/agent/*`: requests about the local agent. These requests ignore `?dc`. Reads and some writes accept any HTTP
+//! method, because older and newer clients use different methods.
 
 pub(crate) mod check;
 pub(crate) mod health;
@@ -85,7 +85,7 @@ pub(crate) fn maintain(form: Form<'_>) -> Parsing {
     form.call_here(Request::NodeMaintenance { enable, reason }, Shape::Empty)
 }
 
-/// Reads `?enable`, which is required, and `?reason`.
+/// Parses the required `?enable` parameter and the optional `?reason`.
 fn maintenance(form: Form<'_>) -> Result<(bool, String), Refusal> {
     let Some(enable) = form.params.first("enable").map(text) else {
         return Err(Refusal::bad_request("Missing value for enable"));

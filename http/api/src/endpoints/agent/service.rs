@@ -1,4 +1,4 @@
-//! Services registered with the agent.
+//! `/v1/agent/services` and `/v1/agent/service/*`: the services that are registered with this agent.
 
 use http::StatusCode;
 use lictor_core::api::agent::{Request, ServiceDefinition};
@@ -19,7 +19,8 @@ pub(crate) fn list(form: Form<'_>) -> Parsing {
     form.call_here(Request::Services, Shape::Json)
 }
 
-/// Parses a request for one service. With `?hash`, the request blocks until the service's content hash differs.
+/// Parses a request for one service. With `?hash`, the request blocks until the service's content hash differs from the
+/// given hash.
 pub(crate) fn read(form: Form<'_>) -> Parsing {
     form.check_method()?;
     let shape = Shape::Own(|reply, target| match reply {
@@ -46,11 +47,11 @@ pub(crate) fn read(form: Form<'_>) -> Parsing {
 pub(crate) fn register(form: Form<'_>) -> Parsing {
     let read = |value: &Value| {
         let definition = definition::service(value)?;
-        let judged = definition::judge_service(value, &definition, Origin::Client);
-        Ok((definition, judged))
+        let validated = definition::judge_service(value, &definition, Origin::Client);
+        Ok((definition, validated))
     };
-    let (definition, judged) = parsed(&form.body()?, read)?;
-    (form.remark)(judged.map_err(Refusal::bad_request)?);
+    let (definition, validated) = parsed(&form.body()?, read)?;
+    (form.remark)(validated.map_err(Refusal::bad_request)?);
     let token = form.token.map_or(definition.token, str::to_owned);
     let definition = ServiceDefinition { token, ..definition };
     let replaces = matches!(form.params.first("replace-existing-checks"), Some(b"" | b"true" | b"True" | b"1"));
@@ -70,7 +71,7 @@ pub(crate) fn maintain(form: Form<'_>) -> Parsing {
     form.call_here(Request::ServiceMaintenance { id, enable, reason }, Shape::Empty)
 }
 
-/// JSON object of the agent's services by ID. The second field is the agent's datacenter.
+/// Serializes the agent's services as a JSON object keyed by ID. The second field is the agent's datacenter.
 pub(crate) struct ServicesJson<'s>(pub(crate) &'s [Service], pub(crate) &'s str);
 
 impl Serialize for ServicesJson<'_> {
@@ -79,7 +80,7 @@ impl Serialize for ServicesJson<'_> {
     }
 }
 
-/// Service registered with the agent, as JSON.
+/// The JSON form of a service that is registered with the agent.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct LocalServiceJson<'s> {

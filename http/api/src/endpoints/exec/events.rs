@@ -1,19 +1,19 @@
-//! Events of an exec coordinator as JSON: one object for each event and each line of output.
+//! Converts the events of an exec coordinator to JSON. Each event and each line of output becomes one JSON object.
 
 use lictor_core::exec::coordinator::{CoordinatorEvent, Lines, NodeResult, Outcome, Skipped, Summary};
 use lictor_core::time::Duration;
 use serde_json::{Value, json};
 
-/// Converter of coordinator events to JSON objects. Each object has an `Event` field, which determines its other fields.
+/// Converts coordinator events to JSON objects. Each object has an `Event` field, which determines its other fields.
 #[derive(Debug, Default)]
 pub struct EventWriter {
     lines: Lines,
-    /// The details for the `ended` object that comes next.
+    /// The result to include in the next `ended` object.
     reported: Option<NodeResult>,
 }
 
 impl EventWriter {
-    /// Returns the objects for an event, in order. Output that does not complete a line yields no object.
+    /// Returns the objects for an event, in order. Output is buffered until it completes a line.
     pub fn write(&mut self, event: &CoordinatorEvent) -> Vec<Value> {
         match event {
             CoordinatorEvent::Skipped(skipped) => {
@@ -62,19 +62,19 @@ impl EventWriter {
         }
     }
 
-    /// Returns the output of a node that is not yet terminated by a newline.
+    /// Flushes a node's buffered partial line, if any, and returns it as an object.
     fn unfinished_line(&mut self, node: &str) -> Option<Value> {
         self.lines.finish(node).map(|text| line(node, &text))
     }
 }
 
-/// Returns the last object, with the job's outcome.
+/// Returns the final object of the stream, which contains the job's outcome.
 #[must_use]
 pub fn outcome_json(outcome: Outcome) -> Value {
     json!({ "Event": "over", "Outcome": outcome_name(outcome) })
 }
 
-/// Returns an outcome's name.
+/// Returns the name of an outcome.
 pub const fn outcome_name(outcome: Outcome) -> &'static str {
     match outcome {
         Outcome::Success => "success",
@@ -94,7 +94,7 @@ fn finished(summary: &Summary) -> Value {
     value
 }
 
-/// Returns the summary of a job.
+/// Converts a job's summary to JSON.
 pub fn summary_json(summary: &Summary) -> Value {
     json!({
         "Completed": summary.completed,

@@ -1,4 +1,4 @@
-//! Body of `PUT /v1/exec`: the job, as JSON.
+//! Parses the JSON body of `PUT /v1/exec` into a job, and describes jobs for the job list.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +15,10 @@ use crate::form::decoded;
 use crate::params::Params;
 use crate::response::Refusal;
 
-/// Maximum length of the command and of each filter in the job list, in bytes.
+/// The maximum length of a job's command in the job list, in bytes. The same limit applies to each filter.
 const DESCRIPTION_BYTES: usize = 1024;
 
-/// Fields of the body.
+/// The fields of the request body.
 struct JobFields {
     command: String,
     args: Vec<String>,
@@ -32,7 +32,7 @@ struct JobFields {
     canary: String,
 }
 
-/// Reads a job from a body, and from the parameters `dc` and `stale`.
+/// Parses a job from a request body and the `dc` and `stale` query parameters.
 pub fn read(body: &Bytes, params: &Params<'_>, token: Option<String>) -> Result<(CommandSpec, Options), Refusal> {
     let job = decoded(body, job_fields)?;
     let command = match (job.script.is_empty(), job.args.is_empty()) {
@@ -43,7 +43,7 @@ pub fn read(body: &Bytes, params: &Params<'_>, token: Option<String>) -> Result<
             return Err(Refusal::bad_request("Name cannot be combined with Command, Args or Script"));
         }
         _ if !job.params.is_empty() => {
-            return Err(Refusal::bad_request("Params needs Name, the name of a named command"));
+            return Err(Refusal::bad_request("Params applies only to a named command: set Name, or remove Params"));
         }
         (false, _) => {
             let script = STANDARD.decode(&job.script);
@@ -112,7 +112,7 @@ fn job_fields(fields: &Fields<'_>) -> JobFields {
     }
 }
 
-/// Describes a job for the job list. Scripts and the values of parameters are left out.
+/// Describes a job for the job list. Script contents and parameter values are omitted.
 pub fn describe(command: &CommandSpec, options: &Options) -> Value {
     let mut description = json!({
         "Node": shortened(&options.node),
@@ -194,7 +194,7 @@ mod tests {
             (r#"{"Command": "a", "Canary": "0"}"#, "Canary"),
             (r#"{"Command": "a", "MaxParallel": -1}"#, "MaxParallel"),
             (r#"{"Command": "a", "Name": "b"}"#, "cannot be combined"),
-            (r#"{"Command": "a", "Params": {"b": "c"}}"#, "Params needs Name"),
+            (r#"{"Command": "a", "Params": {"b": "c"}}"#, "Params applies only to a named command"),
             (r#"{"Command": "a", "HealthTimeout": "1s"}"#, "needs WaitHealthy"),
         ] {
             let error = read_with(body, "").unwrap_err();

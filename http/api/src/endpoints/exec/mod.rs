@@ -1,4 +1,4 @@
-//! Remote execution: the bodies of `/v1/exec` and the endpoints below it.
+//! Remote execution: the request and response bodies of `/v1/exec` and its subpaths.
 
 mod events;
 mod job;

@@ -1,9 +1,9 @@
-//! `/v1/exec/output/<session>`: job output that nodes send directly to this agent instead of through the KV store. The client that
-//! coordinates the job reads it here.
+//! `/v1/exec/output/<session>`: job output that nodes send directly to this agent instead of through the KV store. The
+//! client that coordinates the job reads the output from this endpoint.
 //!
-//! `PUT` opens an output stream and returns its address, to be included in the job. `POST` acknowledges output and blocks until more
-//! arrives. `DELETE` closes the stream. All three take `?prefix=`, the prefix of the job's keys. The caller needs write access to those keys,
-//! and only the token that opened a stream can read it.
+//! `PUT` opens an output stream and returns its address, which the client includes in the job. `POST` acknowledges
+//! output and blocks until more arrives. `DELETE` closes the stream. All three methods take `?prefix=`, the prefix of
+//! the job's keys. The caller needs write access to those keys. Only the token that opened a stream can read it.
 
 use lictor_core::api::exec::{Inbox, Piece, Progress, Request};
 use lictor_core::exec::layout::DEFAULT_PREFIX;
@@ -35,14 +35,14 @@ pub(crate) fn close(form: Form<'_>) -> Parsing {
     form.call_here(Request::Close { prefix, session }, Shape::Json)
 }
 
-/// Reads the prefix of the job's keys, and its session.
+/// Parses the job's key prefix and session ID.
 fn job(form: Form<'_>) -> Result<(String, SessionId), Refusal> {
     let session = SessionId::parse(&text(form.name));
     let session = session.ok_or_else(|| Refusal::bad_request("the path must end with a valid session ID"))?;
     Ok((form.params.first("prefix").map_or_else(|| DEFAULT_PREFIX.to_owned(), text), session))
 }
 
-/// Reads the progress of a node.
+/// Parses a node's name and its progress. The progress states how much of the node's output the client has received.
 fn progress(fields: &Fields<'_>) -> (String, Progress) {
     let number = |name| u32::try_from(fields.unsigned(name)).unwrap_or(u32::MAX);
     (fields.text("Node"), Progress { taken: number("Taken"), have: number("Have") })
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_read() {
+    fn requests_are_parsed() {
         let session = SessionId::parse(SESSION).unwrap();
         let prefix = || "_rexec".to_owned();
         assert_eq!(read("PUT", "", ""), Ok(Request::Open { prefix: prefix(), session }.into()));
@@ -99,9 +99,9 @@ mod tests {
     }
 
     #[test]
-    fn pieces_are_serialized() {
+    fn chunks_are_serialized() {
         let piece = Piece { node: "n".to_owned(), number: 7, output: Bytes::from_static(b"hi\n") };
-        let json = serde_json::to_string(&pieces(&[piece])).unwrap();
+        let json = String::from_utf8(crate::json_writer::to_vec(&pieces(&[piece]), false)).unwrap();
         assert_eq!(json, r#"[{"Node":"n","Number":7,"Output":"aGkK"}]"#);
     }
 }

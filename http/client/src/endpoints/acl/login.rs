@@ -1,4 +1,4 @@
-//! Login by JWT: auth methods, binding rules, and the exchange of a JWT for an ACL token.
+//! Endpoints for JWT login: auth methods, binding rules, and the exchange of a JWT for an ACL token.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::query::Query;
 
 impl Acl<'_> {
     /// Exchanges a JWT for a new ACL token, and returns the token with its secret. `meta` is added to the token's
-    /// description. The client needs no token of its own.
+    /// description. The client does not need a token for this request.
     ///
     /// ```no_run
     /// # async fn example(client: lictor_client::Client, jwt: &str) -> lictor_client::Result<()> {
@@ -29,7 +29,7 @@ impl Acl<'_> {
         Record::decode(self.0.request(Method::POST, "acl/login").json(&body).send().await?)
     }
 
-    /// Deletes the client's own token, which must come from a login.
+    /// Deletes the client's token, which must have been created by a login.
     pub async fn logout(self) -> Result<()> {
         self.0.request(Method::POST, "acl/logout").done().await
     }
@@ -49,7 +49,7 @@ impl Acl<'_> {
         self.0.query_all("acl/auth-methods")
     }
 
-    /// Deletes an auth method together with its binding rules and the tokens of its logins.
+    /// Deletes an auth method together with its binding rules and the tokens that it has issued.
     pub async fn delete_auth_method(self, name: &str) -> Result<()> {
         self.0.request(Method::DELETE, format!("acl/auth-method/{name}")).done().await
     }
@@ -70,7 +70,7 @@ impl Acl<'_> {
         method.into_iter().fold(self.0.query_all("acl/binding-rules"), |query, name| query.param("authmethod", name))
     }
 
-    /// Deletes a binding rule. The tokens of earlier logins keep their permissions.
+    /// Deletes a binding rule. Tokens that were issued by earlier logins keep their permissions.
     pub async fn delete_binding_rule(self, id: &str) -> Result<()> {
         self.0.request(Method::DELETE, format!("acl/binding-rule/{id}")).done().await
     }
@@ -82,7 +82,7 @@ fn optional<T: DeserializeOwned>(response: Response) -> Result<Option<T>> {
 }
 
 sparse! {
-    /// A trusted issuer of JWTs, whose holders can log in.
+    /// A trusted issuer of JWTs. Anyone with a valid JWT from the issuer can log in.
     AuthMethod {
         /// The name that logins and binding rules refer to.
         "Name" name: String,
@@ -92,11 +92,14 @@ sparse! {
         "DisplayName" display_name: String,
         /// The description.
         "Description" description: String,
-        /// The lifetime of the method's tokens, such as `1h`. If it is empty, the tokens do not expire.
+        /// The lifetime of the tokens that the method issues, such as `1h`. If this field is empty, the tokens do not
+        /// expire.
         "MaxTokenTTL" max_token_ttl: String,
-        /// `global` for tokens that are valid in all datacenters. Empty means `local`.
+        /// The scope of the tokens that the method issues: `local`, or `global` for all datacenters. Empty means
+        /// `local`.
         "TokenLocality" token_locality: String,
-        /// The keys, the requirements for JWTs, and the claim mappings. It is empty in a list of methods.
+        /// The public keys, the requirements for JWTs, and the claim mappings. This field is empty in a list of
+        /// methods.
         "Config" config: Map<String, Value>,
         /// The index of the write that created the method.
         "CreateIndex" create_index: u64,
@@ -112,7 +115,7 @@ impl AuthMethod {
     }
 }
 
-/// A rule that grants permissions to the logins whose claims match a selector.
+/// A rule that grants permissions at login, if the claims in the JWT match the rule's selector.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 #[non_exhaustive]
@@ -124,9 +127,9 @@ pub struct BindingRule {
     pub description: String,
     /// The name of the auth method.
     pub auth_method: String,
-    /// A filter expression on the mapped claims. An empty selector matches every login.
+    /// A filter expression that is evaluated on the JWT's mapped claims. An empty selector matches every login.
     pub selector: String,
-    /// `service`, `node`, `role`, `policy` or `templated-policy`.
+    /// The kind of binding: `service`, `node`, `role`, `policy` or `templated-policy`.
     pub bind_type: String,
     /// The name to bind, which may contain `${value.NAME}`.
     pub bind_name: String,
@@ -140,7 +143,7 @@ pub struct BindingRule {
 }
 
 impl BindingRule {
-    /// Creates a rule that matches every login by `method`.
+    /// Creates a rule that matches every login through `method`.
     pub fn new(method: impl Into<String>, bind_type: impl Into<String>, bind_name: impl Into<String>) -> Self {
         Self { auth_method: method.into(), bind_type: bind_type.into(), bind_name: bind_name.into(), ..Self::default() }
     }

@@ -1,5 +1,5 @@
-//! Downloads a snapshot in chunks from the leader, for client agents and remote datacenters. The chunks are spooled to an anonymous
-//! temporary file, so that the response starts only when the download is complete.
+//! Downloads a snapshot in chunks from the leader, for client agents and remote datacenters. The chunks are spooled to
+//! an anonymous temporary file, and the response starts only when the download is complete.
 
 use std::fs::File;
 use std::io;
@@ -11,7 +11,7 @@ use lictor_core::api::snapshot::{Piece, Request};
 use lictor_core::api::{Call, Consistency, Error, Read, ReadOptions, Response};
 use tracing::warn;
 
-use super::{Limits, State, flatten, keep, not_kept, random_id, refused};
+use super::{Limits, State, flatten, random_id, refused, spawn_spooler, spool_failed};
 use crate::backend::Backend;
 use crate::response::{self, HttpResponse};
 use lictor_archive as archive;
@@ -20,10 +20,11 @@ use lictor_archive as archive;
 const ATTEMPTS: u32 = 3;
 
 /// The size of the chunks that are read from the file.
-const PIECE: u64 = 256 << 10;
+const CHUNK_BYTES: u64 = 256 << 10;
 
-/// Downloads the state from the leader of the datacenter in `template`. `elsewhere` is the error that says where the state is. It is
-/// returned if the client allows a stale read and there is no leader.
+/// Downloads the state from the leader. `template` selects the datacenter. `elsewhere` is the error that prompted the
+/// download, and it says where the state is stored. This function returns that error if the client requested a stale
+/// read and there is no leader.
 pub(super) async fn fetch(
     template: &Call,
     read: &ReadOptions,
@@ -53,7 +54,7 @@ enum Failure {
 async fn copy(template: &Call, read: &ReadOptions, limits: &Limits, call: &Backend) -> Result<Read<State>, Failure> {
     let unreadable = |error: io::Error| Failure::Response(refused(&archive::Error::Io(error)));
     let id = random_id().map_err(unreadable)?;
-    let (sender, file) = keep(limits.spool.clone());
+    let (sender, file) = spawn_spooler(limits.spool.clone());
     let (mut number, mut size) = (0, 0);
     let (meta, index, term) = loop {
         let request = Request::Read { id, number, read: read.clone() };
@@ -74,15 +75,16 @@ async fn copy(template: &Call, read: &ReadOptions, limits: &Limits, call: &Backe
         number += 1;
     };
     drop(sender);
-    let file = flatten(file.await).map_err(|error| Failure::Response(not_kept(limits, &error)))?;
+    let file = flatten(file.await).map_err(|error| Failure::Response(spool_failed(limits, &error)))?;
     Ok(Read { meta, value: State::Fetched { index, term, size, file: Arc::new(file) } })
 }
 
-/// Returns a file's content in chunks. The iterator ends early after a read error, which the consumer detects from the total length.
+/// Returns a file's content in chunks. The iterator ends early after a read error. The consumer detects this because
+/// the total length is too short.
 pub(super) fn pieces(file: Arc<File>, size: u64) -> impl Iterator<Item = Bytes> + Send {
     let mut at = 0;
     std::iter::from_fn(move || {
-        let mut piece = vec![0; usize::try_from(PIECE.min(size - at)).unwrap_or(0)];
+        let mut piece = vec![0; usize::try_from(CHUNK_BYTES.min(size - at)).unwrap_or(0)];
         if piece.is_empty() {
             return None;
         }

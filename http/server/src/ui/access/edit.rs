@@ -1,7 +1,7 @@
-//! The forms that create, edit and delete tokens, policies and roles.
+//! Renders and handles the forms that create, edit and delete tokens, policies and roles.
 //!
-//! The API has no check-and-set for these records. Saving therefore reads the record from the leader first, and stops if its modify
-//! index differs from the one that the form was rendered with.
+//! The API has no check-and-set for these records. Before saving, this module therefore reads the record from the
+//! leader. The save is rejected if the record's modify index has changed since the form was rendered.
 
 use std::collections::BTreeMap;
 
@@ -20,15 +20,16 @@ use crate::ui::editor::diff;
 use crate::ui::forms::{self, Form, Submitted, conflict, hidden, invalid, text_area, text_field};
 use crate::ui::place::{Page, Place, Records};
 use crate::ui::reader::{Failure, Reader, Visitor};
-use crate::ui::widgets::{Content, fact, name, unread};
+use crate::ui::widgets::{Content, fact, load_error, name};
 
-/// The maximum number of policies, and of roles, that a form offers besides those that are already linked.
+/// The maximum number of policies or roles that a form offers as choices. Policies and roles that are already linked do
+/// not count towards the limit.
 const CHOICES: usize = 1000;
 
-/// The contents of a form. Each kind of record uses some of the fields.
+/// The contents of an ACL form. Each kind of record uses a subset of the fields.
 #[derive(Default)]
 struct Fields {
-    /// The modify index of the record that was edited; 0 for a new record.
+    /// The modify index of the record being edited, or 0 for a new record.
     seen: u64,
     name: String,
     description: String,
@@ -44,12 +45,14 @@ struct Fields {
 }
 
 impl Fields {
-    /// Returns the fields of the first record. Fails if there is none, or if the form cannot represent it.
+    /// Builds the form fields from the first of `records`. Fails if `records` is empty, or if the form cannot represent
+    /// the record.
     fn of(records: &acl::Records) -> Result<Self, Failure> {
         let fields = match records {
             acl::Records::Tokens(tokens) if tokens.first().is_some_and(has_own_rules) => {
                 return Err(conflict(
-                    "this legacy token has its own rules, which saving would remove: use /v1/acl/update",
+                    "this legacy token has embedded rules, and saving it here would remove them: use /v1/acl/update \
+                     instead",
                 ));
             }
             acl::Records::Tokens(tokens) => tokens.first().map(|token| {
@@ -126,7 +129,8 @@ impl Fields {
         })
     }
 
-    /// Returns the change that creates a record, or replaces the record `id` whose fields are `stored`.
+    /// Builds the change that saves this form. If `stored` is `None`, the change creates a record. Otherwise the change
+    /// replaces the record `id`, and `stored` holds that record's current fields.
     fn change(&self, records: Records, id: Uuid, stored: Option<&Self>) -> Result<Change, Failure> {
         let name = self.name.trim().to_owned();
         let description = with_endings_of(stored.map_or("", |stored| &stored.description), &self.description);
@@ -153,7 +157,8 @@ impl Fields {
         })
     }
 
-    /// Returns the fields as text, to compare two versions. `names` maps the IDs of policies and roles to their names.
+    /// Formats the fields as text, so that two versions can be diffed. `names` maps the IDs of policies and roles to
+    /// their names.
     fn outline(&self, names: &BTreeMap<Uuid, String>) -> String {
         let links = self.policies.iter().chain(&self.roles);
         let mut links: Vec<_> = links.map(|link| format!("linked: {}", label(link, names))).collect();
@@ -171,7 +176,8 @@ impl Fields {
     }
 }
 
-/// Checks a policy's rules. The API reports an invalid access level in Consul's words, which name no remedy.
+/// Validates a policy's rules. If an access level is invalid, extends Consul's error text with advice on how to fix the
+/// rule.
 fn check_rules(text: &str, syntax: Syntax) -> Result<(), Failure> {
     rules::Policy::check_words_as(text, syntax).map_err(|why| invalid(why.to_string()))?;
     match rules::Policy::parse_as(text, syntax).map_err(|why| why.to_string()) {
@@ -195,7 +201,8 @@ fn words(text: &str) -> Vec<String> {
     text.split([',', ' ']).filter(|word| !word.is_empty()).map(str::to_owned).collect()
 }
 
-/// Gives a typed text the line endings of the `stored` text that it replaces.
+/// Converts the line endings in `typed` to match those in `stored`. `typed` is the user's input, and `stored` is the
+/// previous text.
 fn with_endings_of(stored: &str, typed: &str) -> String {
     if stored.replace("\r\n", "\n") == typed {
         stored.to_owned()
@@ -223,14 +230,15 @@ fn one(records: Records, id: Uuid) -> Query {
     }
 }
 
-/// Sends a request to the datacenter that stores the records, as the API does. Policies and roles are in the primary datacenter.
+/// Sends a request to the datacenter that stores the records, as the API does. Policies and roles are stored in the
+/// primary datacenter.
 async fn send(visitor: Visitor<'_>, records: Records, request: acl::Request) -> Result<Response, Failure> {
     let primary = visitor.ui.acl_datacenter.as_deref().ok_or_else(|| conflict("access control is disabled"))?;
     let place = Place::new(if records == Records::Tokens { &visitor.place.datacenter } else { primary }, Page::Unknown);
     Visitor { place: &place, ..visitor }.send(request.into()).await
 }
 
-/// Sends a request whose response has records.
+/// Sends a request and returns the ACL records from its response.
 async fn ask(visitor: Visitor<'_>, records: Records, request: acl::Request) -> Result<acl::Records, Failure> {
     match send(visitor, records, request).await? {
         Response::AclRecords(read) => Ok(read.value),
@@ -243,7 +251,7 @@ async fn stored(visitor: Visitor<'_>, records: Records, id: Uuid) -> Result<Fiel
     Fields::of(&ask(visitor, records, request).await?)
 }
 
-/// Renders the form for the record `id`, or for a new record.
+/// Renders the form for editing the record `id`, or for creating a record if `id` is `None`.
 pub(in crate::ui) async fn form_page(
     reader: &Reader<'_>,
     records: Records,
@@ -259,7 +267,8 @@ pub(in crate::ui) async fn form_page(
     Ok(form(reader, records, id, &fields, None).await)
 }
 
-/// Renders a form. `problem` says why it was not saved, with the stored record in the case of a conflict.
+/// Renders an ACL form. After a failed save, `problem` holds the failure. If the failure was a conflict, `problem` also
+/// holds the stored record.
 async fn form(
     reader: &Reader<'_>,
     records: Records,
@@ -324,7 +333,7 @@ async fn choices(reader: &Reader<'_>, records: Records, linked: &[Link], names: 
     html! {
         fieldset {
             legend { (super::title(records)) }
-            @if let Err(failure) = &all { (unread(failure)) } @else if boxes.is_empty() { p.hint { "There are none yet." } }
+            @if let Err(failure) = &all { (load_error(failure)) } @else if boxes.is_empty() { p.hint { "There are none yet." } }
             div.choices {
                 @for (link, is_linked) in &boxes {
                     label.choice data-key=(link.id.to_string()) {
@@ -333,12 +342,12 @@ async fn choices(reader: &Reader<'_>, records: Records, linked: &[Link], names: 
                     }
                 }
             }
-            @if known.len() > boxes.len() { p.hint { "The list is incomplete. Use lictor acl to link the others." } }
+            @if known.len() > boxes.len() { p.hint { "This list is incomplete. To attach an item that is not listed, use lictor acl." } }
         }
     }
 }
 
-/// Creates a record or replaces the record `id`. Shows the form again, with its contents, if that fails.
+/// Creates a record, or replaces the record `id`. On failure, shows the form again with the submitted contents.
 pub(in crate::ui) async fn save(
     visitor: Visitor<'_>,
     records: Records,
@@ -372,7 +381,7 @@ pub(in crate::ui) async fn save(
     })
 }
 
-/// Renders the secret of a new token. The content counts as a draft, so that a live update does not replace it.
+/// Renders the secret of a new token. The content is marked as a draft, so that a live update does not replace it.
 fn secret(place: &Place, token: &Token) -> Content {
     let body = html! {
         p.notice.good { "Copy the secret now. The web UI will not show it again." }

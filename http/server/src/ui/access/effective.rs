@@ -1,4 +1,5 @@
-//! The effective permissions of a token or a role: its rules from all sources, merged as the servers merge them.
+//! Renders the effective permissions of a token or a role. Rules from all sources are merged in the same way as on the
+//! servers.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ use crate::ui::widgets::{Paged, link, more, name, table};
 /// The maximum number of sources that are shown for one rule.
 const SHOWN_SOURCES: usize = 5;
 
-/// Rules, and where they come from.
+/// A set of rules together with its source, which is a policy, an identity or a token.
 struct Source {
     /// The ID of the policy; `None` for an identity or for the token's own rules.
     policy: Option<Uuid>,
@@ -24,18 +25,20 @@ struct Source {
     rules: RuleSet,
 }
 
-/// What a rule applies to: the resource, the name or prefix if the resource has names, and whether it is a prefix.
+/// The target of a rule. The first field is the resource type. For named resources, the second field holds the name and
+/// whether that name is a prefix.
 type Scope = (&'static str, Option<(String, bool)>);
 
 /// A merged rule.
 struct Rule {
     scope: Scope,
     access: Access,
-    /// The positions of the sources that have exactly this rule.
+    /// The indexes of the sources that contain exactly this rule.
     sources: Vec<usize>,
 }
 
-/// Renders the permissions that `grants` and the token's `own` rules give in the page's datacenter.
+/// Renders the permissions that are effective in the page's datacenter. The permissions combine `grants` and `own`.
+/// `own` holds the rules that are stored in the token itself.
 pub(super) async fn render(reader: &Reader<'_>, grants: &Grants, own: Option<RuleSet>) -> Result<Markup, Failure> {
     let place = reader.place;
     let mut sources = sources(reader, grants).await?;
@@ -140,7 +143,7 @@ fn rule_table(place: &Place, rules: &[Rule], sources: &[Source]) -> Markup {
         (paged.links)
         p.hint {
             "A rule for an exact name takes precedence, and then the longest prefix. Where no rule applies, the cluster's "
-            "default policy decides; it never grants acl or command access."
+            "default policy decides. The default policy never grants access to the acl or command resources."
         }
     }
 }
@@ -150,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn denial_wins_and_is_traced_to_its_source() {
+    fn deny_rule_wins_and_is_attributed_to_its_source() {
         let source = |access: &str| {
             let rules = RuleSet::new(format!("key_prefix \"a/\" {{ policy = \"{access}\" }}"), Vec::new());
             Source { policy: None, name: access.to_owned(), rules }

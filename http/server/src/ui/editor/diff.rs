@@ -1,4 +1,4 @@
-//! The differences between two values, line by line.
+//! Renders a line-by-line diff of two values, for the key editor, the key history and the ACL forms.
 
 use std::time::Duration;
 
@@ -7,17 +7,17 @@ use similar::{ChangeTag, TextDiff};
 
 use crate::ui::widgets::{clip, count};
 
-/// The time after which the search for the shortest diff settles for a longer one.
+/// The time limit for finding a minimal diff. If the limit is reached, the diff may be longer than necessary.
 const TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The number of unchanged lines around each change.
 const CONTEXT: usize = 3;
 
-/// The maximum number of lines that are shown, and of bytes in each line.
+/// The maximum number of lines to display, and the maximum number of bytes per line.
 const SHOWN_LINES: usize = 1000;
 const LINE_BYTES: usize = 2048;
 
-/// Renders the changes from `old` to `new`. `legend` names the two values.
+/// Renders the changes from `old` to `new`. `legend` holds the labels for the two values.
 pub(in crate::ui) fn render(old: &[u8], new: &[u8], legend: [&str; 2]) -> Markup {
     if old == new {
         return html! { p.empty { "The values are identical." } };
@@ -60,7 +60,8 @@ pub(in crate::ui) fn render(old: &[u8], new: &[u8], legend: [&str; 2]) -> Markup
     }
 }
 
-/// Returns a value as text, unless it is not UTF-8 or has control characters other than white space.
+/// Returns a value as text, or `None` if it is not UTF-8 or contains control characters other than tabs and line
+/// breaks.
 pub(in crate::ui) fn as_text(value: &[u8]) -> Option<&str> {
     str::from_utf8(value).ok().filter(|text| text.chars().all(|c| !c.is_control() || matches!(c, '\n' | '\r' | '\t')))
 }

@@ -1,4 +1,4 @@
-//! The earlier versions of a key, and rollback to one of them.
+//! Renders the earlier versions of a key, and handles rolling back to one of them.
 
 use std::sync::Arc;
 
@@ -21,12 +21,14 @@ use crate::ui::widgets::{Content, confirmed, epoch_time, link, table};
 /// The maximum number of versions that are listed.
 const VERSIONS: usize = 100;
 
-/// Reads a key's newest versions, and whether there are more. Returns `None` if history is not enabled for the key.
+/// Returns the newest versions of a key, at most `limit` of them, and whether more versions exist. Returns `None` if
+/// history is not enabled for the key.
 async fn versions(reader: &Reader<'_>, key: &Key, limit: usize) -> Result<Option<(Vec<Version>, bool)>, Failure> {
     let read = ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
     let request =
         history::Request::Versions { scope: Scope::Key(key.clone()), page: history::Page::new(None, limit), read };
-    // Reads of history never block, so they are not recorded as sources of the page. The key itself is.
+    // History reads do not support blocking queries, so do not watch this read for live updates. The page watches the
+    // key itself instead.
     match Reader::new(reader.visitor).read(request.into()).await {
         Ok(Response::History(read)) => match read.value {
             Answer::Versions { versions, next, .. } => Ok(Some((versions, next.is_some()))),
@@ -54,7 +56,8 @@ fn tabs(place: &Place, key: &Key) -> Markup {
     }
 }
 
-/// Renders the versions of a key. `?state=` selects, by its index, the version that is compared with the current value.
+/// Renders the history page of a key. `?state=` selects a version by its index, and the page compares that version with
+/// the current value.
 pub(super) async fn page(reader: &Reader<'_>, key: &Key) -> Result<Content, Failure> {
     let (place, current) = (reader.place, reader.entry(key).await?);
     let Some((versions, has_more)) = versions(reader, key, VERSIONS).await.map_err(|failure| reader.note(failure))?
@@ -62,7 +65,7 @@ pub(super) async fn page(reader: &Reader<'_>, key: &Key) -> Result<Content, Fail
         let body = html! { p.empty { "History is not enabled for this key. Enable it with " code { "lictor kv history -enable PREFIX" } "." } };
         return Ok(Content::new(&text(key), &body));
     };
-    // A server that lags behind the leader may lack the newest version.
+    // A server that lags behind the leader may not have the newest version yet, so poll until that version arrives.
     if versions.first().and_then(|newest| newest.entry.as_ref()) != current.as_ref() {
         reader.poll();
     }
@@ -97,7 +100,7 @@ pub(super) async fn page(reader: &Reader<'_>, key: &Key) -> Result<Content, Fail
         @match chosen {
             Some(version) => (comparison(place, version, &versions[0], has_ttl)),
             None if place.state.is_empty() => { p.soft { "There is no earlier version." } },
-            None => { p.notice.warn { "That version is the current one, or is no longer kept." } },
+            None => { p.notice.warn { "The selected version is either the current version or no longer retained." } },
         }
         h2 { "Versions" }
         (table("Versions", &["Index", "Written", "Size", "~Writer's token"], &rows))
@@ -106,20 +109,21 @@ pub(super) async fn page(reader: &Reader<'_>, key: &Key) -> Result<Content, Fail
     Ok(Content::new(&text(key), &body))
 }
 
-/// Renders what a rollback from the `newest` version to `version` would change, and its button.
+/// Renders the rollback button, and a diff that shows the rollback from `newest` to `version`.
 fn comparison(place: &Place, version: &Version, newest: &Version, has_ttl: bool) -> Markup {
     let value = |entry: &Option<Arc<Entry>>| entry.as_ref().map(|entry| entry.value.clone()).unwrap_or_default();
     let (label, effect) = (
         format!("Version {}", version.index.0),
         match version.entry {
             Some(_) if has_ttl => {
-                "This writes that version's value and flags as a new version. The key loses its TTL and will no longer expire."
+                "This writes the selected version's value and flags as a new version. The key loses its TTL and will \
+                 no longer expire."
             }
-            Some(_) => "This writes that version's value and flags as a new version.",
-            None => "The key did not exist in that version, so this deletes the key.",
+            Some(_) => "This writes the selected version's value and flags as a new version.",
+            None => "The key did not exist in the selected version, so rolling back deletes the key.",
         },
     );
-    // The form names the version in its URL, so that a refused rollback shows the same version again.
+    // Put the version in the form's URL, so that the same version is shown again if the rollback fails.
     let place = &Place { state: version.index.0.to_string(), ..place.clone() };
     let fields = html! { (hidden("to", version.index.0)) (hidden("index", newest.index.0)) };
     html! {
@@ -129,7 +133,7 @@ fn comparison(place: &Place, version: &Version, newest: &Version, has_ttl: bool)
     }
 }
 
-/// Rolls a key back, unless it has changed since the user saw it.
+/// Rolls a key back to an earlier version, unless the key has changed since the user last saw it.
 pub(super) async fn roll_back(visitor: Visitor<'_>, key: &Key, form: &Form<'_>) -> Result<Submitted, Refusal> {
     let (to, cas) = (Index(form.number("to")?), Some(Index(form.number("index")?)));
     let request = history::Request::Rollback { scope: Scope::Key(key.clone()), to, cas };

@@ -1,6 +1,7 @@
-//! The table of a folder's keys and subfolders, with sizes and value previews.
+//! Renders the table of a folder's keys and subfolders, with sizes and value previews.
 //!
-//! Sorted by name, the table needs only the names and the values of the visible rows. Any other order needs every entry below the folder.
+//! When sorted by name, the table needs only the key names and the values of the visible rows. Any other order requires
+//! reading every entry under the folder.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,9 +17,9 @@ use crate::ui::editor::diff::as_text;
 use crate::ui::lists::{self, Column};
 use crate::ui::place::{Page, Place};
 use crate::ui::reader::{Failure, Reader};
-use crate::ui::widgets::{Paged, Search, clip, count, link, moment, nothing, search_field, unread};
+use crate::ui::widgets::{Paged, Search, clip, count, link, load_error, moment, nothing, search_field};
 
-/// The number of bytes at the start of a value from which its preview is made.
+/// The length of a value's preview in bytes. The preview shows the start of the value.
 const PREVIEW_BYTES: usize = 160;
 
 const COLUMNS: [Column; 4] = [("Name", "name"), ("Value", ""), ("Size", "size"), ("~Changed", "changed")];
@@ -28,7 +29,7 @@ const COLUMNS: [Column; 4] = [("Name", "name"), ("Value", ""), ("Size", "size"),
 struct Item {
     key: Key,
     entry: Option<Arc<Entry>>,
-    /// The number of keys that were read for this row; 0 if the size and the index are unknown.
+    /// The number of keys that were read for this row. If 0, the size and the modify index are unknown.
     keys: usize,
     bytes: usize,
     changed: Index,
@@ -42,10 +43,11 @@ impl Item {
     }
 }
 
-/// Renders one page of a folder's listing. With a search, lists the matching keys at any depth below the folder.
+/// Renders one page of a folder's listing. If there is a search text, lists the matching keys at any depth under the
+/// folder.
 pub(super) async fn render(reader: &Reader<'_>, prefix: &Key) -> Markup {
     let place = reader.place;
-    let table = table(reader, prefix).await.unwrap_or_else(|failure| unread(&failure));
+    let table = table(reader, prefix).await.unwrap_or_else(|failure| load_error(&failure));
     html! { (search_field(place, "Search this folder and its subfolders")) (table) }
 }
 
@@ -92,12 +94,12 @@ async fn named(reader: &Reader<'_>, prefix: &Key) -> Result<Vec<Item>, Failure> 
     Ok(keys?.into_iter().map(|key| Item { key, ..Item::default() }).collect())
 }
 
-/// Returns the items with their sizes. A subfolder has the total of its keys.
+/// Returns the folder's items with their sizes. A subfolder's size is the total size of its keys.
 async fn measured(reader: &Reader<'_>, prefix: &Key) -> Result<Vec<Item>, Failure> {
     let (search, start) = (Search::of(reader.place), prefix.len());
     let is_found = move |entry: &Arc<Entry>| search.matches(&String::from_utf8_lossy(&entry.key[start..]));
     let mut items: BTreeMap<Key, Item> = BTreeMap::new();
-    for entry in reader.sift(reader.entries(prefix).await?, is_found).await? {
+    for entry in reader.filter_rows(reader.entries(prefix).await?, is_found).await? {
         let slash = entry.key[start..].iter().position(|byte| *byte == b'/').filter(|_| reader.place.search.is_empty());
         let key = entry.key.slice(..slash.map_or(entry.key.len(), |slash| start + slash + 1));
         items.entry(key.clone()).or_insert_with(|| Item { key, ..Item::default() }).add(&entry);
@@ -132,7 +134,7 @@ fn row(reader: &Reader<'_>, prefix: &Key, item: &Item, is_folder: bool) -> Marku
 /// Renders the start of a value on one line.
 fn preview(value: &[u8]) -> Markup {
     let start = &value[..value.len().min(PREVIEW_BYTES + 4)];
-    // The cut may split a character, which does not make the value binary.
+    // Truncation may split a character, which must not cause the value to be treated as binary.
     let valid = str::from_utf8(start).err().filter(|error| error.error_len().is_none() && start.len() < value.len());
     html! {
         @match as_text(&start[..valid.map_or(start.len(), |error| error.valid_up_to())]) {

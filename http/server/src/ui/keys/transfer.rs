@@ -1,6 +1,7 @@
-//! Operations on many keys: export and import in the format of `lictor kv export`, and deleting a folder.
+//! Handles bulk operations on keys: exporting and importing in the format of `lictor kv export`, and deleting a folder.
 //!
-//! An import or a deletion is previewed first. Its form carries a digest of the keys that the user saw, and is rejected if they change.
+//! The user previews an import or a deletion before confirming it. The confirmation form carries a digest of the
+//! previewed keys, and is rejected if those keys have changed.
 
 use std::collections::BTreeMap;
 
@@ -32,11 +33,12 @@ const EXPORT_BYTES: usize = 16 << 20;
 /// The maximum number of keys in an import.
 const IMPORT_KEYS: usize = 10_000;
 
-/// The maximum number of keys, and of bytes unless there is only one key, in each transaction of an import.
+/// The maximum number of keys and bytes in each transaction of an import. A transaction that has only one key may
+/// exceed the byte limit.
 const BATCH_KEYS: usize = 128;
 const BATCH_BYTES: usize = 256 << 10;
 
-/// Reads all entries with a prefix from the leader.
+/// Reads all entries under `prefix` from the leader.
 async fn current(visitor: Visitor<'_>, prefix: Key) -> Result<Entries, Failure> {
     match visitor.send(kv::Request::List { prefix, read: ReadOptions::default() }.into()).await? {
         Response::KvEntries(read) => Ok(read.value),
@@ -44,7 +46,7 @@ async fn current(visitor: Visitor<'_>, prefix: Key) -> Result<Entries, Failure> 
     }
 }
 
-/// Returns the export of a folder as a file to download, or the reason for a failure as plain text.
+/// Returns a folder's export as a file download, or a plain-text error response.
 pub(in crate::ui) async fn export(visitor: Visitor<'_>, prefix: &Key, client: &Client) -> HttpResponse {
     let ui = visitor.ui;
     let _turn = ui.renderings.acquire().await;
@@ -62,7 +64,7 @@ pub(in crate::ui) async fn export(visitor: Visitor<'_>, prefix: &Key, client: &C
     file
 }
 
-/// Returns the name of the file for the export of a folder.
+/// Returns the file name for a folder's export.
 pub(super) fn file_name(prefix: &Key) -> String {
     let words = prefix.split(|byte| !byte.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).take(8);
     format!("{}.json", ["keys".to_owned()].into_iter().chain(words.map(text)).collect::<Vec<_>>().join("-"))
@@ -76,7 +78,7 @@ fn serialize(entries: &Entries) -> Result<String, Failure> {
     for entry in entries {
         let key = String::from_utf8(entry.key.to_vec()).map_err(|_| {
             invalid(format!(
-                "the name of the key {:?} is not UTF-8, which JSON needs: rename the key",
+                "the key name {:?} cannot be exported as JSON, because it is not valid UTF-8: rename the key",
                 text(&entry.key)
             ))
         })?;
@@ -88,8 +90,9 @@ fn serialize(entries: &Entries) -> Result<String, Failure> {
     Ok(text(&json) + "\n")
 }
 
-/// Parses an export into check-and-set operations that expect new keys, sorted by key. Also returns the keys that have several
-/// entries, of which the last one counts.
+/// Parses exported data into check-and-set operations, sorted by key. Each operation initially requires that its key
+/// does not exist. If a key appears more than once, its last entry wins. Such duplicate keys are returned in a second
+/// list.
 fn parse(data: &str, prefix: &str) -> Result<(Vec<KvOp>, Vec<Key>), Failure> {
     let entries =
         kv_export::parse(data.as_bytes()).map_err(|why| invalid(format!("the data cannot be imported: {why}")))?;
@@ -112,12 +115,12 @@ fn parse(data: &str, prefix: &str) -> Result<(Vec<KvOp>, Vec<Key>), Failure> {
     Ok((ops.into_values().collect(), repeated))
 }
 
-/// The writes of an import.
+/// The writes that an import would perform.
 struct Plan {
-    /// The keys that are new or differ, each with the index that it has now.
+    /// The operations that write the new and changed keys. Each operation carries its key's current modify index.
     writes: Vec<KvOp>,
     unchanged: usize,
-    /// The keys that the data has more than once.
+    /// The keys that appear more than once in the imported data.
     repeated: Vec<Key>,
     /// The deepest folder that contains all keys of the import.
     folder: Key,
@@ -156,8 +159,10 @@ impl Plan {
                 (Ok(()), _) => rest = later,
                 (Err(failure), 0) => return Err(failure),
                 (Err(failure), written) => {
-                    let why =
-                        format!("{failure}. {} had already been imported; the rest is missing", count(written, "key"));
+                    let why = format!(
+                        "{failure}. {} had already been imported; the remaining keys were not imported",
+                        count(written, "key")
+                    );
                     return Err(Failure::Other(failure.status(), why));
                 }
             }
@@ -185,14 +190,15 @@ impl Plan {
                 (number(self.writes.len() - replaced)) " new, " (number(replaced)) " replaced, "
                 (number(self.unchanged)) " unchanged. Nothing has been written yet."
             }
-            @if replaced > 0 { p.notice.plain { "A replaced key that has a TTL loses it and will no longer expire." } }
+            @if replaced > 0 { p.notice.plain { "Replacing a key removes its TTL, so the key will no longer expire." } }
             @if let Some(key) = self.repeated.first() {
-                p.notice.warn { "The data repeats keys, such as " code { (name(&text(key))) } ". The last entry for each key is used." }
+                p.notice.warn { "The data contains duplicate keys, such as " code { (name(&text(key))) } ". The last entry for each key is used." }
             }
             @if let Some(op) = unreachable {
                 p.notice.warn {
-                    "Names are imported exactly as they are. A name with a leading slash, //, . or .., such as "
-                    code { (name(&text(&op.key))) } ", cannot be used in a URL of /v1/kv."
+                    "Key names are imported unchanged. A name that starts with a slash, contains “//”, or has a “.” \
+                     or “..” segment, such as "
+                    code { (name(&text(&op.key))) } ", cannot be used in a /v1/kv URL."
                 }
             }
             @if !writes.is_empty() { (table("Keys to import", &["Key", "Change", "Size"], &rows)) (more(writes.len(), ROWS)) }
@@ -208,7 +214,7 @@ async fn write(visitor: Visitor<'_>, batch: &[KvOp]) -> Result<(), Failure> {
     Err(conflict(format!("{}: {}", name(&key), fault.what)))
 }
 
-/// Renders the import form with the typed `data` and `prefix`, and the preview of `plan`.
+/// Renders the import form with the submitted `data` and `prefix`, and a preview of `plan`.
 fn import_form(
     place: &Place,
     folder: &Key,
@@ -221,7 +227,7 @@ fn import_form(
         @if let Some(plan) = plan { (plan.render()) (hidden("seen", plan.digest())) }
         @if writes > 0 { div.buttons { button.primary name="do" value="import" { "Import " (count(writes, "key")) } } }
         div.scripted { label for="file" { "File" } input #file type="file" accept=".json,application/json"; }
-        (forms::text_area("data", "Exported keys", data, 10, "The output of Export or of lictor kv export. Exports have full key names, and no TTLs."))
+        (forms::text_area("data", "Exported keys", data, 10, "Paste the output of Export or of lictor kv export. An export contains full key names, but no TTLs."))
         (forms::text_field("prefix", "Prefix (optional)", prefix, "A folder to put in front of every key's name."))
         div.buttons {
             button.primary[writes == 0] { "Preview" }
@@ -235,7 +241,8 @@ pub(super) fn import_page(place: &Place, folder: &Key) -> Content {
     import_form(place, folder, ["", ""], None, &html! {})
 }
 
-/// Previews an import, or applies it if the user has confirmed this very preview.
+/// Previews an import. If the user has already confirmed a preview and that preview is still accurate, applies the
+/// import instead.
 pub(super) async fn import(visitor: Visitor<'_>, folder: &Key, form: &Form<'_>) -> Result<Submitted, Refusal> {
     let (place, data, prefix) = (visitor.place, form.text("data")?, form.optional("prefix")?);
     let (plan, failure) = match Plan::new(visitor, &data, &prefix).await {
@@ -258,7 +265,7 @@ fn digest(entries: &Entries) -> u64 {
     send::digest(&entries.iter().map(|entry| (&entry.key, entry.modify_index.0)).collect::<Vec<_>>())
 }
 
-/// Renders the keys that deleting a folder would remove, and the button that deletes them.
+/// Renders the confirmation page for deleting a folder. The page lists the affected keys and has the delete button.
 pub(super) async fn delete_page(reader: &Reader<'_>, folder: &Key) -> Result<Content, Failure> {
     let place = reader.place;
     let entries = if folder.ends_with(b"/") { reader.entries(folder).await? } else { Vec::new() };
@@ -283,7 +290,7 @@ pub(super) async fn delete_page(reader: &Reader<'_>, folder: &Key) -> Result<Con
     Ok(Content::new("Delete a folder", &body))
 }
 
-/// Deletes a folder, unless its keys differ from those with the digest `seen`.
+/// Deletes a folder, unless its keys have changed since the preview. `seen` is the digest of the previewed keys.
 pub(super) async fn delete(visitor: Visitor<'_>, folder: &Key, seen: u64) -> Submitted {
     let what = "Deleting the folder";
     match current(visitor, folder.clone()).await {
@@ -302,7 +309,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn import_accepts_saved_files_and_names_what_is_wrong() {
+    fn import_accepts_saved_files_and_explains_errors() {
         let data = "\u{feff}[{\"key\": \"b\", \"value\": \"/w\\r\\n==\"}, {\"Key\": \"/a\", \"Flags\": 3, \"Value\": null}]\r\n";
         let (ops, _) = parse(data, "x/").unwrap();
         let found: Vec<_> = ops.iter().map(|op| (&op.key[..], &op.value[..], op.flags)).collect();

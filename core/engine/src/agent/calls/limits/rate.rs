@@ -1,8 +1,8 @@
 //! Rate limits: token buckets for the reads and writes of API clients.
 //!
-//! A call takes one token when it is admitted, however long it blocks and however often it is retried. Requests that keep the cluster
-//! running take no token. A forwarded call does not say whether an agent made it for itself, so a server recognizes such calls by their
-//! content. That also works for agents of earlier releases.
+//! A call takes one token from the bucket when it is admitted, regardless of how long it blocks or how often it is
+//! retried. Internal calls are exempt, because they keep the cluster running. Forwarded calls carry no "internal" flag,
+//! so a server recognizes internal calls by their content. This also works for calls from agents of earlier releases.
 
 use crate::agent::calls::activity::Operation;
 use crate::agent::calls::{Caller, Calls};
@@ -22,17 +22,18 @@ pub(in crate::agent::calls) struct Buckets {
     writes: Bucket,
 }
 
-/// A token bucket, stored as the time at which it is full again.
+/// A token bucket. Instead of a token count, it stores the time at which it will be full again.
 #[derive(Debug, Default)]
 struct Bucket {
-    /// The rate at which the last token was taken. The bucket is refilled when a reload changes the rate.
+    /// The rate at the time when the last token was taken. If a reload changes the rate, the bucket is refilled.
     rate: Option<Rate>,
-    /// In nanoseconds. The type is wide enough for any interval times any burst.
+    /// The time at which the bucket will be full, in nanoseconds. `u128` can hold the product of any interval and any
+    /// burst size.
     full_at: u128,
 }
 
 impl Bucket {
-    /// Takes a token. Returns false, and changes nothing, if the bucket is empty.
+    /// Takes a token. Returns `false` without taking one if the bucket is empty.
     fn take(&mut self, now: Instant, rate: Rate) -> bool {
         if self.rate != Some(rate) {
             *self = Self { rate: Some(rate), full_at: 0 };
@@ -63,14 +64,14 @@ impl Calls {
             Kind::Read(Source::Table | Source::PreparedQuery, _) => false,
             // A restore consists of many writes, and must not fail halfway.
             Kind::Write if !matches!(call.request, Request::Snapshot(_) | Request::Operator(_)) => true,
-            // These include session renewals, and the requests with which operators repair a cluster.
+            // The exempt requests include session renewals and the requests with which operators repair a cluster.
             _ => return Ok(()),
         };
         let is_exempt = match caller {
             Caller::Client(_) => false,
-            // The cache reads on behalf of API clients.
+            // Calls from the read cache are not exempt, because the cache reads on behalf of API clients.
             Caller::Internal(id) => !self.internal.is_for_cache(id),
-            Caller::Peer { .. } => is_upkeep(gossip, &call.request),
+            Caller::Peer { .. } => is_agent_maintenance(gossip, &call.request),
         };
         if is_exempt || is_index_probe(&call.request) {
             return Ok(());
@@ -91,9 +92,9 @@ impl Calls {
     }
 }
 
-/// Returns whether a forwarded request is of a kind that agents make for themselves: for anti-entropy, alias checks, network
-/// coordinates, and the resolution and replication of tokens.
-fn is_upkeep(gossip: &Gossip, request: &Request) -> bool {
+/// Returns whether a forwarded request looks like an agent's internal call. Agents make such calls for anti-entropy,
+/// alias checks, network coordinates, token resolution and token replication.
+fn is_agent_maintenance(gossip: &Gossip, request: &Request) -> bool {
     match request {
         Request::Catalog(catalog::Request::Register(what) | catalog::Request::RegisterKeepingNode(what)) => {
             gossip.member(&what.node.name).is_some()
@@ -107,7 +108,8 @@ fn is_upkeep(gossip: &Gossip, request: &Request) -> bool {
     }
 }
 
-/// Returns whether a read names no object, and so reports only the current index. The web UI makes such reads in the background.
+/// Returns whether a read only asks for the current index, without naming any object. The web UI makes such reads in
+/// the background.
 fn is_index_probe(request: &Request) -> bool {
     match request {
         Request::Txn(txn) => txn.ops.is_empty(),
@@ -121,7 +123,7 @@ fn is_index_probe(request: &Request) -> bool {
 mod tests {
     use super::*;
 
-    /// Returns how many of 100 requests at one moment get a token.
+    /// Returns how many of 100 simultaneous requests get a token.
     fn taken(bucket: &mut Bucket, millis: u64, rate: Rate) -> usize {
         (0..100).filter(|_| bucket.take(Instant::from_millis(millis), rate)).count()
     }

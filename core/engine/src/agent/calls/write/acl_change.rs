@@ -1,4 +1,4 @@
-//! Changes of tokens, policies and roles, before they enter the log. Errors have Consul's words.
+//! Validates changes to tokens, policies and roles before they enter the log. Error messages use Consul's wording.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,12 +11,12 @@ use crate::duration;
 use crate::rules::acl::Policy;
 use crate::time::Duration;
 
-/// IDs below this one are kept for what is built in.
+/// The lowest ID that clients may choose. Lower IDs are reserved for built-in objects.
 const FIRST_ID: u128 = 0x100;
 
 const ALLOWED: &str = "Only alphanumeric characters, '-' and '_' are allowed";
 
-/// Returns a change as it enters the log, or what is wrong with it whatever the store holds.
+/// Validates a change and returns it in normalized form for the log. These checks do not depend on the store.
 pub(super) fn validated(change: &Change, time_of_day: Option<Duration>, limits: &Limits) -> Result<Change, Error> {
     let mut change = change.clone();
     let checked = match &mut change {
@@ -67,7 +67,7 @@ fn check_new(token: &TokenSpec, time_of_day: Option<Duration>, limits: &Limits) 
     }
 }
 
-/// Checks an ID that a client has chosen, if it has.
+/// Validates an ID that a client has chosen. An empty ID is accepted.
 fn check_id(id: &str, field: &str) -> Result<(), String> {
     match Uuid::try_parse(id).ok().filter(|_| id.len() == 36) {
         None if !id.is_empty() => Err(format!("Invalid Token: {field} is not a valid UUID")),
@@ -86,15 +86,15 @@ fn check_name(name: &str, kind: &str, longest: usize) -> Result<(), String> {
     }
 }
 
-fn is_name(name: &str, longest: usize, signs: &str) -> bool {
-    name.len() <= longest && name.chars().all(|c| c.is_ascii_alphanumeric() || signs.contains(c))
+fn is_name(name: &str, longest: usize, punctuation: &str) -> bool {
+    name.len() <= longest && name.chars().all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
 }
 
-/// Checks the identities of a token or role, and leaves one for each service and node. Their order is kept.
+/// Validates the service and node identities of a token or role, and merges duplicates while preserving their order.
 fn normalize(grants: &mut Grants, owner: &str, is_local: bool) -> Result<(), String> {
-    let check = |kind: &str, name: &str, signs| match name {
+    let check = |kind: &str, name: &str, punctuation| match name {
         "" => Err(format!("{kind} identity is missing the {} name field on this {owner}", kind.to_lowercase())),
-        name if is_name(name, 256, signs) => Ok(()),
+        name if is_name(name, 256, punctuation) => Ok(()),
         name => Err(format!("{kind} identity {name:?} has an invalid name. {ALLOWED}")),
     };
     let mut positions: BTreeMap<String, usize> = BTreeMap::new();
@@ -106,7 +106,7 @@ fn normalize(grants: &mut Grants, owner: &str, is_local: bool) -> Result<(), Str
         let position = *positions.entry(name.clone()).or_insert(grants.services.len());
         match grants.services.get_mut(position).map(|first| &mut first.datacenters) {
             None => grants.services.push(ServiceIdentity { name, datacenters }),
-            // An empty list stands for all datacenters.
+            // An empty list means all datacenters.
             Some(all) if all.is_empty() || datacenters.is_empty() => all.clear(),
             Some(all) => all.extend(datacenters),
         }
@@ -116,7 +116,7 @@ fn normalize(grants: &mut Grants, owner: &str, is_local: bool) -> Result<(), Str
         service.datacenters.retain(|datacenter| seen.insert(datacenter.clone()));
     }
     for node in &grants.nodes {
-        // A node is often named as its host is.
+        // Allow dots, because nodes are often named after their host.
         check("Node", &node.name, "-_.")?;
         if node.datacenter.is_empty() {
             return Err(format!("Node identity is missing the datacenter field on this {owner}"));

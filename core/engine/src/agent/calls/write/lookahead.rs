@@ -1,26 +1,28 @@
-//! The store as it will be once the leader's whole log is applied.
+//! The lookahead store: a copy of the store to which the leader's entire log is applied, including uncommitted entries.
 //!
-//! The permission that a catalog write needs depends on the rows that it replaces, and an entry that is proposed but not yet applied may
-//! change those rows. An entry commits only together with all entries before it, so a write is safe if it is also authorized against
-//! this store.
+//! The permission for a catalog write depends on the rows that the write replaces. An earlier entry that is not applied
+//! yet may change those rows. A write can commit only if all earlier entries commit. It is therefore safe to propose
+//! the write if it is also authorized against the lookahead store.
 
 use crate::id::{Index, Term};
 use crate::raft::{Entry, Payload};
 use crate::state::store::{Command, Store};
 
-/// A copy of the store that is ahead of the real one. It exists only while narrow tokens write to the catalog.
+/// A copy of the store that is ahead of the real store. The copy exists only while clients with limited permissions are
+/// writing to the catalog.
 #[derive(Debug, Default)]
 pub(crate) struct Lookahead(Option<Ahead>);
 
 #[derive(Debug)]
 struct Ahead {
-    /// The leader's term and the index of the real store when the copy was made.
+    /// The leader's term and the real store's index when the copy was made.
     base: (Term, Index),
     store: Store,
 }
 
 impl Lookahead {
-    /// Returns `store` with the rest of the log applied. `entries_from` lists the log from an index on.
+    /// Returns a copy of `store` with the rest of the log applied. `entries_from` iterates over the log starting at an
+    /// index.
     pub(crate) fn store<'a, I: Iterator<Item = &'a Entry>>(
         &mut self,
         term: Term,
@@ -42,7 +44,7 @@ impl Lookahead {
         &ahead.store
     }
 
-    /// Drops the copy if the term or the real store has moved on, so that it keeps no old rows in memory.
+    /// Drops the copy if the term or the real store has advanced, so that the copy does not keep old rows in memory.
     pub(crate) fn drop_outdated(&mut self, term: Term, store: &Store) {
         self.0.take_if(|ahead| ahead.base != (term, store.index()));
     }

@@ -1,6 +1,6 @@
-//! Validation of writes, and their conversion into commands.
+//! Validates write requests on the leader and converts them into commands for the log.
 //!
-//! Whatever is random or depends on the time is fixed here, so that every server applies the same.
+//! All random values and timestamps are chosen here, so that every server applies the same command.
 
 mod acl_change;
 mod lookahead;
@@ -31,33 +31,35 @@ use crate::state::store::kv::{Command as Kv, Mode};
 use crate::state::store::{Command, Store, expiry};
 use crate::time::{Duration, Instant};
 
-/// A valid write.
+/// The result of validating a write.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Validated {
-    /// The command for the log.
+    /// The command to propose.
     Propose(Command),
-    /// The response to a write that is known to change nothing.
+    /// The response to a write that is known to change nothing. Such a write needs no log entry.
     Answer(Response),
 }
 
-/// Checks a write, and turns it into a command.
+/// Validates a write and converts it into a command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WriteValidator<'a> {
     pub(crate) now: Instant,
     pub(crate) limits: &'a Limits,
     pub(crate) store: &'a Store,
     pub(crate) lock_delays: &'a LockDelays,
-    /// The caller's permissions, for the operations of a transaction.
+    /// The caller's permissions. They are needed for checks that depend on the store, such as the checks of a
+    /// transaction's operations.
     pub(crate) authority: &'a Authority,
     /// The ID for a new session, query or token.
     pub(crate) fresh: Uuid,
     pub(crate) time_of_day: Option<Duration>,
-    /// The index by which the operator allows another bootstrap of access control, or 0.
+    /// The index from the operator's ACL reset file, or 0 if there is no such file. This index allows another ACL
+    /// bootstrap.
     pub(crate) reset_index: Index,
 }
 
 impl WriteValidator<'_> {
-    /// Returns the mode of a put that acquires a lock; `None` during the key's lock delay.
+    /// Returns the mode for a put that acquires a lock, or `None` if the key's lock delay is active.
     pub(crate) fn lock(&self, key: &Key, session: SessionId) -> Option<Mode> {
         let is_delayed = self.lock_delays.is_delayed(self.now, self.store, key);
         (!is_delayed).then_some(Mode::Lock { session, judged_at: self.store.visible_index() })
@@ -71,7 +73,7 @@ impl WriteValidator<'_> {
         Ok(Validated::Propose(match request {
             Request::Kv(request) => return self.kv(request),
             Request::Txn(request) => return Ok(self.txn(request)),
-            // Any token may ask for this, so it must not reach the log.
+            // Any token is allowed to destroy a session that does not exist, so keep such requests out of the log.
             Request::Session(sessions::Request::Destroy { id })
                 if !self.authority.may_manage() && !self.store.session_exists(id.parse()?) =>
             {
@@ -80,7 +82,8 @@ impl WriteValidator<'_> {
             Request::Session(request) => self.session(request)?,
             Request::Prepared(request) => self.prepared(request)?,
             Request::Acl(request) => self.acl(request)?,
-            // Clients never see the index 0. In the log it means "not set yet", for a leader's initial settings.
+            // Clients never see the modify index 0. In the log, a check-and-set index of 0 means "not set yet", and is
+            // reserved for the leader's initial settings.
             Request::Operator(operator::Request::SetAutopilotConfiguration { cas: Some(Index(0)), .. })
                 if self.store.shown_autopilot().modify_index > Index(0) =>
             {
@@ -102,7 +105,7 @@ impl WriteValidator<'_> {
             Request::Snapshot(snapshot::Request::Restore { id, step }) => {
                 Command::Restore { id: *id, step: step.clone() }
             }
-            // A leader that has no tasks yet does not batch coordinates.
+            // Propose the update directly, because a leader whose tasks have not started does not batch coordinates.
             Request::Coordinate(coordinate::Request::Update(update)) => {
                 Command::UpdateCoordinates(vec![update.clone()])
             }
@@ -123,7 +126,8 @@ impl WriteValidator<'_> {
         })))
     }
 
-    /// Validates a put with a TTL. The caller adds the leader's reading of the expiry clock.
+    /// Validates a put with a TTL. The caller must then stamp the command with the current time of the leader's expiry
+    /// clock.
     fn put_with_ttl(&self, request: &kv::ExpiringPut) -> Result<Validated, Error> {
         let kv::ExpiringPut { key, value, flags, mode, ttl } = request;
         let Some(mode) = self.put_mode(key, mode)? else { return Ok(Validated::Answer(Response::Done(false))) };
@@ -132,7 +136,7 @@ impl WriteValidator<'_> {
         Ok(Validated::Propose(Command::Expiry(Box::new(expiry::Command::Put { put, lifetime, stamp: None }))))
     }
 
-    /// Returns the condition of a put; `None` if it cannot hold.
+    /// Converts a put's mode into its form for the log. Returns `None` if the put is certain to fail.
     fn put_mode(&self, key: &Key, mode: &kv::PutMode) -> Result<Option<Mode>, Error> {
         Ok(match mode {
             kv::PutMode::Set => Some(Mode::Set),
@@ -144,19 +148,19 @@ impl WriteValidator<'_> {
                 id if id.0.is_nil() => return Err(Error::InvalidSession(session.clone())),
                 id => self.lock(key, id),
             },
-            // A malformed ID holds no lock.
+            // A malformed session ID cannot hold a lock.
             kv::PutMode::Release(session) => SessionId::parse(session).map(Mode::Unlock),
         })
     }
 }
 
-/// Returns whether a request creates something whose ID is drawn.
-pub(crate) fn draws_id(request: &Request) -> bool {
+/// Returns whether a request creates an object that needs a randomly generated ID.
+pub(crate) fn needs_fresh_id(request: &Request) -> bool {
     match request {
         Request::Session(sessions::Request::Create(_)) | Request::Prepared(prepared_queries::Request::Create(_)) => {
             true
         }
-        Request::Acl(request) => token::draws_id(request),
+        Request::Acl(request) => token::needs_fresh_id(request),
         _ => false,
     }
 }
@@ -166,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deregistration_needs_a_node() {
+    fn deregistration_requires_a_node() {
         let what = catalog::Deregistration { service_id: "x".to_owned(), ..catalog::Deregistration::default() };
         let (limits, store, lock_delays) = (Limits::default(), Store::default(), LockDelays::default());
         let validator = WriteValidator {

@@ -1,4 +1,4 @@
-//! Prepared queries, before they enter the log.
+//! Validates writes of prepared queries and converts them into commands.
 
 use super::WriteValidator;
 use crate::api::Error;
@@ -8,7 +8,7 @@ use crate::state::prepared;
 use crate::state::store::Command;
 use crate::state::store::prepared::{Command as Change, no_query, parse};
 
-/// Refuses the ID of a query that is none, wherever the request would run.
+/// Rejects a request with a malformed query ID. This check runs before the request is routed.
 pub(crate) fn check_query(request: &Request) -> Result<(), Error> {
     let (id, before) = match request {
         Request::Get { id, .. } => (id, ""),
@@ -24,7 +24,7 @@ pub(crate) fn check_query(request: &Request) -> Result<(), Error> {
 }
 
 impl WriteValidator<'_> {
-    /// Returns the command for a write of prepared queries.
+    /// Returns the command for a request that creates, updates or deletes a prepared query.
     pub(super) fn prepared(&self, request: &Request) -> Result<Command, Error> {
         check_query(request)?;
         let query = |id, query: &Query| Box::new(Query { id, ..query.clone() });
@@ -32,7 +32,8 @@ impl WriteValidator<'_> {
             && let Some(id) = parse(id).filter(|id| self.store.prepared_query(*id).is_none())
             && !self.authority.may_manage()
         {
-            // Any token may ask for this, so it must not reach the log.
+            // Any token is allowed to send this request for a query that does not exist, so keep such requests out of
+            // the log.
             return Err(no_query(id));
         }
         let change = match request {
@@ -42,7 +43,7 @@ impl WriteValidator<'_> {
             }
             Request::Update { id, query: wanted } => {
                 let id = parse(id).unwrap_or_default();
-                // A missing query is reported before an invalid one.
+                // If the query is both missing and invalid, report it as missing.
                 let exists = || self.store.prepared_query(id).is_some();
                 prepared::check(wanted).map_err(|wrong| if exists() { wrong } else { no_query(id) })?;
                 Change::Update(query(id, wanted))

@@ -1,4 +1,4 @@
-//! Sessions, before they enter the log.
+//! Validates session writes and converts them into commands.
 
 use super::WriteValidator;
 use crate::api::Error;
@@ -8,7 +8,7 @@ use crate::id::{Index, SessionId};
 use crate::state::store::Command;
 
 impl WriteValidator<'_> {
-    /// Returns the command for a write of sessions.
+    /// Returns the command for a request that creates or destroys a session.
     pub(super) fn session(&self, request: &Request) -> Result<Command, Error> {
         match request {
             Request::Create(wanted) => Ok(Command::CreateSession(Box::new(self.begin(wanted)?))),
@@ -40,7 +40,7 @@ impl WriteValidator<'_> {
     }
 }
 
-/// Refuses the name of a session that is none, wherever the request would run.
+/// Rejects a request with a malformed session ID. This check runs before the request is routed.
 pub(crate) fn check_session(request: &Request) -> Result<(), Error> {
     match request {
         Request::Destroy { id } | Request::Renew { id } | Request::Info { id, .. } => {

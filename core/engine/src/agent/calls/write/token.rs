@@ -1,4 +1,4 @@
-//! Tokens, before they enter the log.
+//! Validates ACL token writes and converts them into commands.
 
 use super::{WriteValidator, acl_change};
 use crate::agent::login;
@@ -10,13 +10,14 @@ use crate::rules::acl::{MAX_RULES_BYTES, Policy};
 use crate::state::store::Command;
 use crate::state::store::acl::{Command as Change, Stamp};
 
-/// The most bytes that a token may be of: its rules, and as much as anybody needs for its ID and its name.
+/// The maximum size of a token in bytes: the limit for its rules, plus ample space for its ID and name.
 const TOKEN_BYTES: usize = MAX_RULES_BYTES + (4 << 10);
 
-/// The most bytes of a copy, which holds the rules of all its policies and is one entry of the log.
-const COPY_BYTES: usize = 1 << 20;
+/// The maximum size of a replicated token in bytes. A replicated token includes the rules of all its policies, and must
+/// fit in one log entry.
+const REPLICATED_TOKEN_BYTES: usize = 1 << 20;
 
-/// Refuses a token that is too large, wherever the request would run.
+/// Rejects a token or login that is too large. This check runs before the request is routed.
 pub(crate) fn check_token(request: &Request) -> Result<(), Error> {
     if let Request::Auth(change) = request
         && let acl::AuthChange::Login(login) = &**change
@@ -32,16 +33,17 @@ pub(crate) fn check_token(request: &Request) -> Result<(), Error> {
     Err(Error::TokenTooLarge { limit })
 }
 
-/// Returns whether a token of another datacenter may enter our log: servers there have checked it, if they are what they seem.
+/// Returns whether a replicated token is valid enough to be written to this datacenter's log. The servers of the other
+/// datacenter should already have validated the token, but this server does not rely on that.
 pub(crate) fn is_storable(token: &Token) -> bool {
     let is_named = !token.id.is_empty() && !is_built_in(&token.id);
-    let limit = if token.details.is_some() { COPY_BYTES } else { TOKEN_BYTES };
+    let limit = if token.details.is_some() { REPLICATED_TOKEN_BYTES } else { TOKEN_BYTES };
     let is_small = token.rules.len() <= MAX_RULES_BYTES && wire::size(token) <= limit;
     is_named && is_small && Policy::parse_as(&token.rules, token.syntax).is_ok()
 }
 
-/// Returns whether a request creates a token whose ID is drawn.
-pub(super) fn draws_id(request: &Request) -> bool {
+/// Returns whether a request needs a randomly generated ID for a new ACL object.
+pub(super) fn needs_fresh_id(request: &Request) -> bool {
     match request {
         Request::Set(wanted) => wanted.id.is_empty(),
         Request::Clone { .. } | Request::Change(_) => true,
@@ -59,7 +61,7 @@ pub(super) fn draws_id(request: &Request) -> bool {
 }
 
 impl WriteValidator<'_> {
-    /// Returns the command for a write of tokens.
+    /// Returns the command for an ACL write.
     pub(super) fn acl(&self, request: &Request) -> Result<Command, Error> {
         let change = match request {
             Request::Set(wanted) => Change::Set(self.token(wanted)?),
@@ -88,7 +90,7 @@ impl WriteValidator<'_> {
             return Err(Error::Lacks { token: "ACL bootstrap no longer allowed: the leader".to_owned(), rule });
         }
         if reset_index != self.reset_index {
-            // Anybody may ask, so the refusal takes no room in the log.
+            // Anyone may request a bootstrap, so reject it here instead of using space in the log.
             return Err(Error::Bootstrapped { reset_index });
         }
         Ok(Stamp { reset_index, ..Stamp::new(self.fresh, self.time_of_day) })
@@ -149,21 +151,21 @@ mod tests {
     }
 
     #[test]
-    fn a_token_gets_an_id_unless_it_has_one() {
+    fn token_gets_an_id_unless_it_has_one() {
         for (id, expected) in [("", "00000000-0000-0000-0000-000000000007"), ("own", "own")] {
             let request = set(id, "management", "# none");
-            assert_eq!(draws_id(&request), id.is_empty());
+            assert_eq!(needs_fresh_id(&request), id.is_empty());
             let Ok(Command::Acl(Change::Set(token))) = validated(&request) else { panic!("{id}") };
             assert_eq!((token.id.as_str(), token.kind, token.rules.as_str()), (expected, Kind::Management, "# none"));
         }
         let (source, id) = ("own".to_owned(), "00000000-0000-0000-0000-000000000007".to_owned());
         let request = Request::Clone { id: source.clone() };
-        assert!(draws_id(&request));
+        assert!(needs_fresh_id(&request));
         assert_eq!(validated(&request), Ok(Command::Acl(Change::Clone { source, id })));
     }
 
     #[test]
-    fn what_is_wrong_with_a_token_is_found_before_the_log() {
+    fn invalid_token_is_rejected_before_the_log() {
         assert_eq!(validated(&set("a", "", "{{")), Err(Error::BadTokenKind), "the kind is looked at first");
         assert_eq!(validated(&set("manage", "client", "")), Err(Error::RootStays));
         let bad = "Invalid key policy: acl.KeyPolicy{Prefix:\"\", Policy:\"bogus\"}".to_owned();
@@ -175,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_bounded() {
+    fn token_size_is_limited() {
         let comment = |bytes: usize| format!("#{}", "x".repeat(bytes - 1));
         assert!(validated(&set("a", "client", &comment(MAX_RULES_BYTES))).is_ok());
         let limit = MAX_RULES_BYTES;

@@ -1,4 +1,4 @@
-//! Transactions, before they enter the log.
+//! Validates and authorizes write transactions, and converts them into commands.
 
 use super::{Validated, WriteValidator};
 use crate::api::Response;
@@ -7,7 +7,7 @@ use crate::state::authorize;
 use crate::state::store::{Command, txn};
 
 impl WriteValidator<'_> {
-    /// Validates a transaction that writes. If operations are invalid or denied, the answer lists them.
+    /// Validates a write transaction. If any operations are invalid or denied, returns a response that lists them.
     pub(super) fn txn(&self, request: &Request) -> Validated {
         let ops = txn::prepare(&request.ops, |key, session| self.lock(key, session));
         let denied = authorize::denied_ops(self.authority, self.store, request);

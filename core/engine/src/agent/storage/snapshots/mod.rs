@@ -1,8 +1,8 @@
-//! Snapshots: taken of our own store, sent to followers that lack what our log has forgotten, and received from a
-//! leader.
+//! Manages a server's snapshots. The server takes local snapshots of its store, and receives snapshots from the leader.
+//! As the leader, it sends a snapshot to any follower that needs compacted entries.
 //!
-//! All three are read or written a piece at a time, beside everything else. Taking and sending each hold a clone of the
-//! store, which costs nothing; the store goes on changing under them.
+//! All three operations proceed one chunk at a time, interleaved with other work. Taking and sending a snapshot each
+//! use a constant-time clone of the store, so the live store can keep changing.
 
 mod own;
 mod receive;
@@ -33,16 +33,17 @@ use crate::state::snapshot::{Encoder, RECEIVED, Snapshot, UNFINISHED, file_name}
 use crate::state::store::Store;
 use crate::time::{Duration, Instant};
 
-/// The pause after the disk had no room for a snapshot.
-const NO_ROOM_PAUSE: Duration = Duration::from_secs(5);
+/// How long snapshots are paused after a snapshot has failed for lack of disk space.
+const DISK_FULL_PAUSE: Duration = Duration::from_secs(5);
 
-/// A snapshot on its way to a follower that was not heard for so many election timeouts is given up.
+/// The idle timeout of a snapshot transfer, measured in election timeouts. The leader abandons the transfer if the
+/// follower is unresponsive for this long.
 const FORGET_AFTER: u32 = 10;
 
-/// The most pending pieces of this server's own snapshot: one is being written while the next waits.
-const PIECES_AHEAD: usize = 2;
+/// The maximum number of pending chunk writes for a local snapshot. One chunk is written while the next is queued.
+const MAX_PENDING_CHUNKS: usize = 2;
 
-/// All snapshots of this server.
+/// The state of all snapshots that this server stores, writes, sends or receives.
 #[derive(Debug)]
 pub(crate) struct Snapshots {
     growth: Growth,
@@ -51,11 +52,12 @@ pub(crate) struct Snapshots {
     senders: Senders,
     downloads: Downloads,
     receiver: Option<Receiver>,
-    /// The disk had no room a moment ago: no snapshot is taken or received before then.
+    /// The end of the current pause. During a pause, the server neither takes nor receives snapshots. A pause starts if
+    /// the disk is full or a received snapshot is invalid.
     pause_until: Instant,
-    /// The snapshot whose part of the log is being compacted.
+    /// The target of the log compaction in progress, which is the position of a snapshot.
     compacting: Option<Position>,
-    /// Stores that nobody needs any more, to be dropped by the owner.
+    /// The stores that are no longer needed. The driver drops them.
     obsolete: Vec<Store>,
 }
 
@@ -67,12 +69,12 @@ pub(crate) struct Receipt {
     bytes: u64,
 }
 
-/// Changes the file of a snapshot.
+/// Submits file operations for a snapshot task.
 pub(super) fn change(cx: &mut Context, task: SnapshotTask, ops: Vec<FileOp>) {
     cx.change_files(Purpose::Snapshot(task), ops);
 }
 
-/// Tells the leader how much of its snapshot is durable.
+/// Tells the leader how much of the incoming snapshot is durable.
 fn acknowledge(cx: &mut Context, receiver: &Receiver) {
     cx.act(Action::AcknowledgePieces {
         leader: receiver.leader(),
@@ -101,18 +103,18 @@ impl Snapshots {
         }
     }
 
-    /// Records that an entry of this size was applied.
+    /// Records that an entry of `bytes` bytes was applied.
     pub(crate) fn note_applied(&mut self, bytes: usize) {
         self.growth.entries += 1;
         self.growth.bytes += bytes as u64;
     }
 
-    /// Returns the newest snapshot on the disk.
+    /// Returns the position of the newest snapshot on disk.
     pub(crate) fn newest(&self) -> Option<Position> {
         self.on_disk.newest().map(|(position, _)| position)
     }
 
-    /// Returns how many snapshots are on their way to followers.
+    /// Returns the number of snapshots that are being sent to followers.
     #[cfg(test)]
     pub(crate) fn sending(&self) -> usize {
         self.senders.len()
@@ -122,8 +124,8 @@ impl Snapshots {
         self.downloads.poll_timeout()
     }
 
-    /// Returns a piece of a snapshot that another agent reads. The first one makes the snapshot, of all that is
-    /// applied.
+    /// Returns a chunk of a snapshot that another agent is downloading. The request for the first chunk creates the
+    /// snapshot from the applied state.
     pub(crate) fn serve_piece(
         &mut self,
         cx: &Context,
@@ -141,18 +143,18 @@ impl Snapshots {
         self.downloads.piece(cx.now, id, number)
     }
 
-    /// Keeps an obsolete store for the owner to drop.
+    /// Queues an obsolete store for the driver to drop.
     pub(crate) fn retire(&mut self, store: Option<Store>) {
         self.obsolete.extend(store);
     }
 
-    /// Returns the stores that nobody needs any more.
+    /// Takes the stores that are no longer needed.
     pub(super) fn take_obsolete_stores(&mut self) -> Vec<Store> {
         std::mem::take(&mut self.obsolete)
     }
 
-    /// Takes a snapshot if one is due or `is_early`, and drops transfers that are over. All that is committed must be
-    /// applied.
+    /// Starts a snapshot if one is due or if `is_early` is set. Also drops the transfers that have ended. Call this
+    /// only after all committed entries have been applied.
     pub(crate) fn poll(
         &mut self,
         cx: &mut Context,
@@ -161,25 +163,25 @@ impl Snapshots {
         meta: impl FnOnce() -> SnapshotMeta,
         is_early: bool,
     ) {
-        // Nobody sends the rest if the leader has changed, or the log has passed the snapshot.
+        // The remaining chunks will never arrive if the term has changed or the log has advanced past the snapshot.
         self.receiver.take_if(|receiver| receiver.term() != raft.term || receiver.position().index <= raft.commit);
         self.take_own(cx, raft, store, meta, is_early);
         let timeout = cx.config.raft.election_timeout * FORGET_AFTER;
         self.obsolete.extend(self.senders.retain_wanted(raft, timeout));
-        self.obsolete.extend(self.downloads.forget_unread(cx.now));
+        self.obsolete.extend(self.downloads.drop_idle(cx.now));
     }
 
-    /// Returns the position up to which the log in memory is to be compacted.
+    /// Returns the position up to which the in-memory log should be compacted.
     pub(crate) const fn compacting(&self) -> Option<Position> {
         self.compacting
     }
 
-    /// Records that the log is compacted.
+    /// Records that the compaction is complete.
     pub(crate) const fn handle_compacted(&mut self) {
         self.compacting = None;
     }
 
-    /// Handles the end of a change of a file, which may have found no room.
+    /// Handles the result of a file task, which may have failed because the disk is full.
     pub(super) fn handle_task(
         &mut self,
         cx: &mut Context,
@@ -188,7 +190,7 @@ impl Snapshots {
         (id, task, outcome): (JobId, SnapshotTask, JobOutcome),
     ) -> Option<(Snapshot, Receipt)> {
         match (task, outcome) {
-            (SnapshotTask::OwnPiece, JobOutcome::Done) => self.maybe_name_own(cx),
+            (SnapshotTask::OwnPiece, JobOutcome::Done) => self.maybe_rename_own(cx),
             (SnapshotTask::OwnName(position), JobOutcome::Done) => self.own_is_durable(cx, writer, position),
             (SnapshotTask::ReceivedPiece { position, next }, JobOutcome::Done) => {
                 self.piece_is_durable(cx, id, position, next);
@@ -198,11 +200,12 @@ impl Snapshots {
             }
             (SnapshotTask::Cleanup, _) => {}
             (SnapshotTask::OwnPiece | SnapshotTask::OwnName(_), JobOutcome::NoRoom) => {
-                self.give_up_own();
+                self.abort_own();
                 self.pause(cx, UNFINISHED);
             }
             (SnapshotTask::ReceivedPiece { .. } | SnapshotTask::ReceivedName(_), JobOutcome::NoRoom) => {
-                // Even if it was of an earlier attempt: the draft that is removed is that of the latest one.
+                // Abort the transfer even if the failed task belongs to an earlier attempt, because `pause` removes the
+                // temporary file of the latest attempt.
                 self.receiver = None;
                 self.pause(cx, RECEIVED);
             }
@@ -210,21 +213,22 @@ impl Snapshots {
         None
     }
 
-    /// Removes the draft, as the disk has no room, and tries again later.
+    /// Removes the temporary file `draft` and pauses snapshots, because the disk is full.
     fn pause(&mut self, cx: &mut Context, draft: &str) {
-        self.pause_until = cx.now + NO_ROOM_PAUSE;
+        self.pause_until = cx.now + DISK_FULL_PAUSE;
         change(cx, SnapshotTask::Cleanup, vec![FileOp::Remove { file: draft.to_owned() }]);
         notify(cx, SnapshotEvent::NoRoom);
     }
 
-    fn give_up_own(&mut self) {
+    fn abort_own(&mut self) {
         if let Some(own) = self.own.take() {
             self.growth.take_back(own.growth());
             self.obsolete.push(own.into_store());
         }
     }
 
-    /// Begins a snapshot if one is due, or `is_early`, and keeps the disk busy with the one that is under way.
+    /// Starts a local snapshot if one is due or if `is_early` is set. Then submits the next chunks of the snapshot in
+    /// progress.
     fn take_own(
         &mut self,
         cx: &mut Context,
@@ -235,23 +239,25 @@ impl Snapshots {
     ) {
         let options = &cx.config.snapshots;
         let last_bytes = self.on_disk.newest().map_or(0, |(_, bytes)| bytes);
-        // Recovery refuses a snapshot without a log, as this server's votes would be missing.
+        // Wait until the log exists on disk. Recovery rejects a snapshot without a log, because the log holds this
+        // server's votes.
         let has_log = raft.persisted_seq > WriteSeq(0);
         let is_writing = cx.file_tasks.own_snapshot_len() > 0;
         let is_free = has_log && self.own.is_none() && self.receiver.is_none() && !is_writing;
-        let is_due = self.growth.is_due(options, last_bytes) || is_early && self.growth.entries > 0;
+        let is_due =
+            self.growth.is_due(options, last_bytes, store.has_history()) || is_early && self.growth.entries > 0;
         if is_free && is_due && self.pause_until <= cx.now {
             let growth = std::mem::take(&mut self.growth);
             self.own = Some(OwnSnapshot::new(&meta(), store.clone(), options.piece_bytes, growth));
         }
-        while cx.file_tasks.own_snapshot_len() < PIECES_AHEAD {
+        while cx.file_tasks.own_snapshot_len() < MAX_PENDING_CHUNKS {
             let Some(ops) = self.own.as_mut().and_then(OwnSnapshot::next_ops) else { return };
             change(cx, SnapshotTask::OwnPiece, ops);
         }
     }
 
-    /// Gives our snapshot its name, if all of its pieces are on the disk.
-    fn maybe_name_own(&mut self, cx: &mut Context) {
+    /// Renames the local snapshot to its final name if all of its chunks are on disk.
+    fn maybe_rename_own(&mut self, cx: &mut Context) {
         if let Some(own) = self.own.as_ref().filter(|own| own.is_finished())
             && cx.file_tasks.own_snapshot_len() == 0
         {
@@ -261,7 +267,7 @@ impl Snapshots {
 
     fn own_is_durable(&mut self, cx: &mut Context, writer: &mut Writer, position: Position) {
         let Some(own) = self.own.take_if(|own| own.position() == position) else {
-            // A leader's newer one came in between.
+            // A newer snapshot from the leader has superseded this one in the meantime.
             lictor_base::reached!("a leader's snapshot arrives while the server writes its own");
             return self.remove_unless_needed(cx, position);
         };
@@ -273,18 +279,19 @@ impl Snapshots {
         self.obsolete.push(own.into_store());
     }
 
-    /// Begins a snapshot for a follower.
+    /// Starts sending a snapshot to a follower.
     pub(crate) fn begin_sending(&mut self, cx: &mut Context, to: PeerId, meta: &SnapshotMeta, store: &Store) {
         self.senders.begin(to, meta, store.clone(), cx.config.snapshots.piece_bytes);
         notify(cx, SnapshotEvent::Sending { to, position: meta.position });
     }
 
-    /// Returns a piece for a follower, and whether it is the last; `None` if the transfer must begin again.
+    /// Returns a chunk for a follower, and a flag that marks the last chunk. Returns `None` if the transfer must
+    /// restart.
     pub(crate) fn piece_for(&mut self, to: PeerId, number: u32, acked: u32) -> Option<(Bytes, bool)> {
         self.senders.piece(to, number, acked)
     }
 
-    /// Writes a piece of a leader's snapshot.
+    /// Handles a snapshot chunk from the leader, and writes it to disk if it is next in order.
     pub(crate) fn receive_piece(&mut self, cx: &mut Context, raft: &RaftView<'_>, leader: PeerId, piece: Piece) {
         let term = raft.term;
         let has_log = raft.persisted_seq > WriteSeq(0);
@@ -295,8 +302,8 @@ impl Snapshots {
             Some(Ordering::Equal) => {}
             Some(Ordering::Less) => return,
             Some(Ordering::Greater) | None => {
-                // A snapshot of our own would be older, and compete for the disk.
-                self.give_up_own();
+                // A local snapshot would be older and would compete for the disk.
+                self.abort_own();
                 self.receiver = Some(Receiver::new(leader, term, &piece, cx.file_tasks.last(), cx.config.protocol));
             }
         }
@@ -311,16 +318,16 @@ impl Snapshots {
         }
     }
 
-    /// Refuses a snapshot that cannot be decoded, and reports it. The leader tries again.
+    /// Rejects a snapshot that cannot be decoded, and emits a notice. The leader will retry.
     fn refuse(&mut self, cx: &mut Context, leader: PeerId, reason: String) {
         self.receiver = None;
-        self.pause_until = cx.now + NO_ROOM_PAUSE;
+        self.pause_until = cx.now + DISK_FULL_PAUSE;
         notify(cx, SnapshotEvent::Refused { from: leader, reason });
     }
 
     fn piece_is_durable(&mut self, cx: &mut Context, id: JobId, position: Position, next: u32) {
-        // It may be of an attempt that was given up.
-        let Some(receiver) = self.receiver.as_mut().filter(|receiver| receiver.has_begun(id)) else { return };
+        // The task may belong to an abandoned attempt.
+        let Some(receiver) = self.receiver.as_mut().filter(|receiver| receiver.owns_task(id)) else { return };
         let (leader, naming) = (receiver.leader(), receiver.written(next));
         match naming {
             Ok(naming) => {
@@ -331,9 +338,9 @@ impl Snapshots {
         }
     }
 
-    /// Returns the leader's snapshot whose file has got its name, unless the transfer was given up.
+    /// Returns the received snapshot after its file has been renamed, or `None` if the transfer was abandoned.
     fn finish_receiving(&mut self, cx: &mut Context, id: JobId, position: Position) -> Option<(Snapshot, Receipt)> {
-        let Some(receiver) = self.receiver.take_if(|receiver| receiver.has_begun(id)) else {
+        let Some(receiver) = self.receiver.take_if(|receiver| receiver.owns_task(id)) else {
             self.remove_unless_needed(cx, position);
             return None;
         };
@@ -341,7 +348,8 @@ impl Snapshots {
         Some((receiver.into_snapshot()?, receipt))
     }
 
-    /// Records that a leader's snapshot has replaced log and store, and removes what preceded it.
+    /// Records that the leader's snapshot has replaced the log and the store, and removes older snapshots and log
+    /// segments.
     pub(super) fn handle_installed(&mut self, cx: &mut Context, writer: &mut Writer, receipt: Receipt) {
         let Receipt { leader, position, bytes } = receipt;
         self.compacting = None;
@@ -352,7 +360,7 @@ impl Snapshots {
         notify(cx, SnapshotEvent::Installed { from: leader, position, bytes });
     }
 
-    /// Removes the file of a snapshot, unless it is one of those that are kept.
+    /// Removes a snapshot's file, unless the snapshot must be retained.
     pub(crate) fn remove_unless_needed(&self, cx: &mut Context, position: Position) {
         if !self.on_disk.holds(position) {
             change(cx, SnapshotTask::Cleanup, vec![FileOp::Remove { file: file_name(position) }]);

@@ -1,4 +1,4 @@
-//! A snapshot of our own store on its way to the disk, and the snapshots that are there.
+//! Writes local snapshots of the store, and tracks which snapshots are on disk.
 
 use crate::disk::file::FileOp;
 use crate::id::Index;
@@ -6,13 +6,14 @@ use crate::raft::{Position, SnapshotMeta};
 use crate::state::snapshot::{self, Encoder};
 use crate::state::store::Store;
 
-/// Writes a clone of the store, a piece at a time, into a draft that gets its name once all pieces are on the disk.
+/// A local snapshot in progress. A clone of the store is written in chunks to a temporary file, and the file is renamed
+/// once all chunks are on disk.
 #[derive(Debug)]
 pub(super) struct OwnSnapshot {
     position: Position,
     encoder: Encoder,
     bytes: u64,
-    /// The growth of the log that made it due.
+    /// The log growth that triggered this snapshot.
     growth: Growth,
 }
 
@@ -21,17 +22,17 @@ impl OwnSnapshot {
         Self { position: meta.position, encoder: Encoder::new(meta, store, piece_bytes), bytes: 0, growth }
     }
 
-    /// Returns the clone of the store, which is not needed any more.
+    /// Consumes the snapshot and returns its clone of the store, so that the caller can dispose of it.
     pub(super) fn into_store(self) -> Store {
         self.encoder.into_store()
     }
 
-    /// Returns the growth of the log that the snapshot covers.
+    /// Returns the log growth that the snapshot covers.
     pub(super) const fn growth(&self) -> Growth {
         self.growth
     }
 
-    /// Returns the entry that it ends with.
+    /// Returns the position of the last entry that the snapshot covers.
     pub(super) const fn position(&self) -> Position {
         self.position
     }
@@ -41,13 +42,13 @@ impl OwnSnapshot {
         self.bytes
     }
 
-    /// Returns the file operations for the next piece; `None` after the last one.
+    /// Returns the file operations that write the next chunk, or `None` after the last chunk.
     pub(super) fn next_ops(&mut self) -> Option<Vec<FileOp>> {
         let bytes = self.encoder.next_piece()?;
         let file = snapshot::UNFINISHED.to_owned();
         let mut ops = Vec::new();
         if self.bytes == 0 {
-            // An earlier attempt may have left a draft.
+            // An earlier attempt may have left a temporary file.
             ops.push(FileOp::Remove { file: file.clone() });
         }
         let offset = self.bytes;
@@ -56,19 +57,21 @@ impl OwnSnapshot {
         Some(ops)
     }
 
-    /// Returns whether the last piece was asked for.
+    /// Returns whether the last chunk has been encoded.
     pub(super) fn is_finished(&self) -> bool {
         self.encoder.is_finished()
     }
 
-    /// Gives the draft its name. That must wait until all pieces are on the disk: where one of them found no room, the
-    /// next one may well find some, and recovery trusts the name.
+    /// Returns the operation that renames the temporary file to its final name.
+    ///
+    /// Submit the operation only after all chunks are on disk, because recovery assumes that a file with the final name
+    /// is complete. On a nearly full disk, one chunk can fail while a later chunk succeeds.
     pub(super) fn naming(&self) -> FileOp {
         FileOp::Rename { file: snapshot::UNFINISHED.to_owned(), to: snapshot::file_name(self.position) }
     }
 }
 
-/// The entries applied since the last snapshot began.
+/// The number and total size of the entries applied since the last snapshot started.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Growth {
     pub(super) entries: u64,
@@ -76,29 +79,32 @@ pub(super) struct Growth {
 }
 
 impl Growth {
-    /// Forgets the snapshot that was begun `before`, as it does not come to its end: the next one is due for all that
-    /// is not in any.
+    /// Restores the log growth that an aborted snapshot would have covered. That growth then counts towards the next
+    /// snapshot.
     pub(super) const fn take_back(&mut self, before: Self) {
         self.entries += before.entries;
         self.bytes += before.bytes;
     }
 
     /// Returns whether the next snapshot is due; see [`crate::config::Snapshots`].
-    pub(super) const fn is_due(self, options: &crate::config::Snapshots, last_bytes: u64) -> bool {
+    pub(super) fn is_due(self, options: &crate::config::Snapshots, last_bytes: u64, has_history: bool) -> bool {
         let grown = self.entries >= options.entries || self.bytes >= options.bytes;
-        grown && self.bytes >= last_bytes / 2
+        // History makes a snapshot many times larger than the live data, so writing it would dominate a write's cost.
+        let for_history = if has_history { last_bytes.saturating_mul(2).min(options.bytes) } else { 0 };
+        grown && self.bytes >= for_history.max(last_bytes / 2)
     }
 }
 
-/// The snapshots on the disk, the newest first.
+/// The snapshots on disk, newest first.
 #[derive(Debug, Default)]
 pub(super) struct OnDisk {
     files: Vec<(Position, u64)>,
-    /// The disk's log still has all entries behind this one.
+    /// The retention boundary of the log on disk. All entries after this index must be kept.
     log_from: Index,
 }
 
-/// The number of snapshots that are kept. If the newest is damaged, the one before and the log give the same state.
+/// The number of snapshots to retain. If the newest snapshot is corrupt, the same state can be rebuilt from the
+/// previous snapshot and the log.
 const KEPT: usize = 2;
 
 impl OnDisk {
@@ -106,17 +112,17 @@ impl OnDisk {
         Self { files, log_from: Index(0) }
     }
 
-    /// Returns the newest one, with its size in bytes.
+    /// Returns the newest snapshot's position and its size in bytes.
     pub(super) fn newest(&self) -> Option<(Position, u64)> {
         self.files.first().copied()
     }
 
-    /// Returns whether the snapshot at `position` is one of them.
+    /// Returns whether the snapshot at `position` is retained.
     pub(super) fn holds(&self, position: Position) -> bool {
         self.files.iter().any(|(at, _)| *at == position)
     }
 
-    /// Adds a snapshot of our own that is on the disk. Returns the removal of those that are too many.
+    /// Records a local snapshot that is now on disk. Returns the operations that remove the surplus snapshots.
     pub(super) fn add_own(&mut self, position: Position, bytes: u64) -> Vec<FileOp> {
         self.files.insert(0, (position, bytes));
         let gone = self.files.split_off(self.files.len().min(KEPT));
@@ -126,15 +132,15 @@ impl OnDisk {
         removal(gone)
     }
 
-    /// Adds a leader's snapshot that is on the disk. Returns the removal of the others, as nothing leads from them to
-    /// it.
+    /// Records a received snapshot that is now on disk. Returns the operations that remove all other snapshots. Those
+    /// snapshots are unusable, because the log entries between them and the new snapshot are missing.
     pub(super) fn add_received(&mut self, position: Position, bytes: u64) -> Vec<FileOp> {
         let gone = std::mem::replace(&mut self.files, vec![(position, bytes)]);
         self.log_from = position.index;
         removal(gone.into_iter().filter(|(at, _)| *at != position).collect())
     }
 
-    /// Returns the index up to which the log on the disk is obsolete.
+    /// Returns the index up to which the log on disk is obsolete.
     pub(super) const fn obsolete_log(&self) -> Index {
         self.log_from
     }
@@ -155,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn two_snapshots_are_kept_and_the_log_from_the_older_one_on() {
+    fn two_snapshots_and_the_log_after_the_older_one_are_kept() {
         let mut on_disk = OnDisk::default();
         assert!(on_disk.add_own(position(10), 5).is_empty());
         assert_eq!(on_disk.obsolete_log(), Index(0), "the log alone leads to what an older snapshot would hold");
@@ -168,12 +174,21 @@ mod tests {
     }
 
     #[test]
-    fn a_large_snapshot_waits_for_a_large_log() {
+    fn large_snapshot_requires_proportional_log_growth() {
         let options = Snapshots { entries: 100, bytes: 1000, ..Snapshots::default() };
         let grown = |entries, bytes| Growth { entries, bytes };
-        assert!(!grown(99, 999).is_due(&options, 0));
-        assert!(grown(100, 10).is_due(&options, 20));
-        assert!(grown(1, 1000).is_due(&options, 2000));
-        assert!(!grown(1000, 1000).is_due(&options, 2002));
+        assert!(!grown(99, 999).is_due(&options, 0, false));
+        assert!(grown(100, 10).is_due(&options, 20, false));
+        assert!(grown(1, 1000).is_due(&options, 2000, false));
+        assert!(!grown(1000, 1000).is_due(&options, 2002, false));
+    }
+
+    #[test]
+    fn history_delays_a_snapshot_up_to_the_size_threshold() {
+        let options = Snapshots { entries: 100, bytes: 1000, ..Snapshots::default() };
+        for (last_bytes, needed) in [(100, 200), (800, 1000), (4000, 2000)] {
+            assert!(Growth { entries: 100, bytes: needed }.is_due(&options, last_bytes, true));
+            assert!(!Growth { entries: 100, bytes: needed - 1 }.is_due(&options, last_bytes, true));
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! A leader's snapshot on its way to our disk.
+//! Receives a snapshot from the leader and writes it to disk.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -10,39 +10,39 @@ use crate::raft::{Piece, Position};
 use crate::state::snapshot::{self, Damaged, Decoder, Snapshot};
 use crate::state::store::image;
 
-/// The most pieces that wait for one that is missing, …
+/// The maximum number of out-of-order chunks to buffer.
 const MAX_EARLY: usize = 64;
-/// … and the most bytes of them.
+/// The maximum total size of the buffered out-of-order chunks, in bytes.
 const MAX_EARLY_BYTES: usize = 32 << 20;
 
-/// The receiver of a snapshot, which writes its pieces to a draft and decodes them into a new store.
+/// An incoming snapshot transfer, which writes the chunks to a temporary file and decodes them into a new store.
 #[derive(Debug)]
 pub(super) struct Receiver {
     leader: PeerId,
     term: Term,
     transfer: u64,
     position: Position,
-    /// The last file task of earlier attempts.
+    /// The ID of the last file task that was submitted before this transfer started.
     since: JobId,
     decoder: Decoder,
-    /// The next piece.
+    /// The number of the next expected chunk.
     next: u32,
-    /// Pieces that arrived although one before them has not: at most [`MAX_EARLY`], of at most [`MAX_EARLY_BYTES`].
+    /// The chunks that arrived out of order, limited by [`MAX_EARLY`] and [`MAX_EARLY_BYTES`].
     early: BTreeMap<u32, Piece>,
-    /// All pieces before this one are durable.
+    /// The number of chunks that are durable.
     durable: u32,
     bytes: u64,
-    /// The last piece has come.
+    /// Whether the last chunk has been received.
     complete: bool,
     /// The decoded snapshot, once it is complete.
     snapshot: Option<Snapshot>,
 }
 
-/// The result of receiving a piece.
+/// The result of receiving a chunk.
 pub(super) enum Received {
-    /// It is the next one, and written by these changes.
+    /// The chunk was next in order. These operations write it to disk.
     New(Vec<FileOp>),
-    /// It is a duplicate or out of order, and the progress is acknowledged again.
+    /// The chunk was a duplicate or out of order. The caller acknowledges the current progress again.
     NotNext,
 }
 
@@ -64,8 +64,8 @@ impl Receiver {
         }
     }
 
-    /// Returns how a transfer relates to this one, if both are of the same leader and term: a later one takes its
-    /// place, of an earlier one nothing counts any more.
+    /// Compares the transfer of `piece` with the current transfer. A later transfer replaces the current one, and an
+    /// earlier transfer is ignored. Returns `None` if the leader or the term differs.
     pub(super) fn compare(&self, leader: PeerId, term: Term, piece: &Piece) -> Option<Ordering> {
         let is_same = (self.leader, self.term) == (leader, term);
         is_same.then(|| (piece.transfer, piece.snapshot).cmp(&(self.transfer, self.position)))
@@ -76,38 +76,40 @@ impl Receiver {
         self.transfer
     }
 
-    /// Returns the piece that has not arrived although a later one has.
+    /// Returns the number of a missing chunk. A chunk counts as missing only if a later chunk has arrived.
     pub(super) fn missing(&self) -> Option<u32> {
         (!self.early.is_empty()).then_some(self.next)
     }
 
-    /// Returns whether this change of a file was for a piece of this very attempt.
-    pub(super) fn has_begun(&self, task: JobId) -> bool {
+    /// Returns whether the file task belongs to this transfer rather than an earlier one.
+    pub(super) fn owns_task(&self, task: JobId) -> bool {
         task > self.since
     }
 
-    /// Returns the number of the next piece: all before it are decoded.
+    /// Returns the number of the next expected chunk. All earlier chunks have been decoded.
     pub(super) const fn next(&self) -> u32 {
         self.next
     }
 
-    /// Returns the entry that it ends with.
+    /// Returns the position of the last entry that the snapshot covers.
     pub(super) const fn position(&self) -> Position {
         self.position
     }
 
-    /// Returns the term in which it comes.
+    /// Returns the term in which the snapshot is being sent.
     pub(super) const fn term(&self) -> Term {
         self.term
     }
 
-    /// Returns the sender.
+    /// Returns the leader that is sending the snapshot.
     pub(super) const fn leader(&self) -> PeerId {
         self.leader
     }
 
-    /// Returns the piece before which the leader need not send any again. The last one is never among them: the
-    /// leader sends it until it hears that the snapshot is installed, for that word, too, may get lost.
+    /// Returns the number of chunks to acknowledge to the leader.
+    ///
+    /// The last chunk is never acknowledged, so the leader keeps resending it until the follower confirms the
+    /// installation. This is necessary because the confirmation can be lost.
     pub(super) const fn acknowledged(&self) -> u32 {
         if self.complete && self.durable == self.next { self.durable.saturating_sub(1) } else { self.durable }
     }
@@ -117,7 +119,7 @@ impl Receiver {
         self.bytes
     }
 
-    /// Takes a piece, and those that arrived before it and follow it.
+    /// Processes a chunk, along with any buffered chunks that directly follow it.
     pub(super) fn take(&mut self, piece: Piece) -> Result<Received, Damaged> {
         if piece.number != self.next || self.complete {
             self.keep_early(piece);
@@ -146,7 +148,7 @@ impl Receiver {
         let file = snapshot::RECEIVED.to_owned();
         let mut ops = Vec::new();
         if piece.number == 0 {
-            // An earlier attempt may have left a draft.
+            // An earlier attempt may have left a temporary file.
             ops.push(FileOp::Remove { file: file.clone() });
         }
         let offset = self.bytes;
@@ -157,9 +159,10 @@ impl Receiver {
         Ok(ops)
     }
 
-    /// Records that all pieces before `next` are durable. Once that is all of them, returns what gives the draft its
-    /// name. That must wait until then, and until the snapshot is known to be what was announced: recovery trusts the
-    /// name.
+    /// Records that all chunks before `next` are durable. Once the whole snapshot is durable and its position has been
+    /// verified, returns the operation that renames the temporary file.
+    ///
+    /// The rename must not happen earlier, because recovery assumes that a file with the final name is complete.
     pub(super) fn written(&mut self, next: u32) -> Result<Option<FileOp>, String> {
         self.durable = next;
         if !self.complete || next != self.next {
@@ -174,7 +177,7 @@ impl Receiver {
         Ok(Some(FileOp::Rename { file, to: snapshot::file_name(self.position) }))
     }
 
-    /// Returns the snapshot, once it was whole and was given its name.
+    /// Returns the decoded snapshot, or `None` if it is incomplete.
     pub(super) fn into_snapshot(self) -> Option<Snapshot> {
         self.snapshot
     }
@@ -186,7 +189,7 @@ mod tests {
     use crate::id::Index;
 
     #[test]
-    fn transfer_takes_the_place_of_earlier_ones() {
+    fn later_transfer_replaces_earlier_ones() {
         let snapshot = Position { index: Index(9), term: Term(3) };
         let piece = |transfer| Piece { transfer, snapshot, number: 0, last: false, bytes: bytes::Bytes::new() };
         let leader = PeerId::numbered(2);

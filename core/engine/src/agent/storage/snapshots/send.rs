@@ -1,4 +1,4 @@
-//! Snapshots on their way to followers.
+//! Produces the chunks of the snapshots that the leader sends to followers.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,29 +11,29 @@ use crate::state::snapshot::Encoder;
 use crate::state::store::Store;
 use crate::time::Duration;
 
-/// One snapshot for one follower. It is a clone of the store, read piece by piece: nothing of it is on our disk.
+/// A snapshot transfer to one follower. Chunks are encoded on demand from a clone of the store, without using the disk.
 #[derive(Debug)]
 struct Sender {
     position: Position,
-    /// The unacknowledged pieces by number, each with the encoder that writes it.
+    /// The unacknowledged chunks. Each entry holds a chunk's number and an encoder that is positioned at that chunk.
     encoders: VecDeque<(u32, Encoder)>,
 }
 
-/// All snapshots on their way.
+/// All outgoing snapshot transfers.
 #[derive(Debug, Default)]
 pub(super) struct Senders {
     by_peer: BTreeMap<PeerId, Sender>,
 }
 
 impl Senders {
-    /// Begins a snapshot for a follower.
+    /// Starts a snapshot transfer to a follower.
     pub(super) fn begin(&mut self, peer: PeerId, meta: &SnapshotMeta, store: Store, piece_bytes: usize) {
         let encoders = VecDeque::from([(0, Encoder::new(meta, store, piece_bytes))]);
         self.by_peer.insert(peer, Sender { position: meta.position, encoders });
     }
 
-    /// Returns a piece, and whether it is the last; `None` if the follower must begin with another snapshot. Those
-    /// before `acked` will not be asked for again.
+    /// Returns chunk `number`, and a flag that marks the last chunk. Returns `None` if the transfer must restart with a
+    /// new snapshot. Chunks before `acked` will not be requested again.
     pub(super) fn piece(&mut self, peer: PeerId, number: u32, acked: u32) -> Option<(Bytes, bool)> {
         let sender = self.by_peer.get_mut(&peer)?;
         while sender.encoders.pop_front_if(|(piece, _)| *piece < acked.min(number)).is_some() {}
@@ -47,8 +47,8 @@ impl Senders {
         Some((bytes, is_last))
     }
 
-    /// Drops the transfers that raft has ended, and those whose follower has been silent for `timeout`, as each pins an
-    /// old store. Returns these stores.
+    /// Drops a transfer if raft has ended it, or if its follower has been silent for `timeout`. This frees memory,
+    /// because each transfer keeps an old store alive. Returns the stores of the dropped transfers.
     pub(super) fn retain_wanted(&mut self, raft: &RaftView<'_>, timeout: Duration) -> Vec<Store> {
         if self.by_peer.is_empty() {
             return Vec::new();
@@ -61,7 +61,7 @@ impl Senders {
         gone.filter_map(|(_, mut sender)| Some(sender.encoders.pop_front()?.1.into_store())).collect()
     }
 
-    /// Returns how many there are.
+    /// Returns the number of transfers.
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
         self.by_peer.len()

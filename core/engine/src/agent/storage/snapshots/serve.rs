@@ -1,5 +1,4 @@
-//! Snapshots that other agents read for their clients, piece by piece: agents that have no state of their own, and
-//! those of other datacenters.
+//! Serves snapshot downloads in chunks, for client agents and for agents in remote datacenters.
 
 use std::collections::BTreeMap;
 
@@ -14,38 +13,38 @@ use crate::state::snapshot::Encoder;
 use crate::state::store::Store;
 use crate::time::{Duration, Instant};
 
-/// The most downloads at a time.
-const AT_ONCE: usize = 8;
+/// The maximum number of concurrent downloads.
+const MAX_DOWNLOADS: usize = 8;
 
-/// The idle time after which a download is dropped, as it pins an old store.
-const FORGET_AFTER: Duration = Duration::from_secs(60);
+/// The idle timeout of a download. Idle downloads are dropped because each download keeps an old store in memory.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 struct Download {
     index: Index,
     term: Term,
     encoder: Encoder,
-    /// The piece before the encoder's next one: its receiver may ask again.
+    /// The most recently served chunk, which is kept in case the request is retried.
     last: Bytes,
     asked: Instant,
 }
 
-/// All snapshots that others read.
+/// The snapshot downloads in progress.
 #[derive(Debug, Default)]
 pub(super) struct Downloads {
     by_id: BTreeMap<Uuid, Download>,
 }
 
 impl Downloads {
-    /// Returns whether a piece with this number begins another snapshot.
+    /// Returns whether a request for chunk `number` of download `id` starts a new download.
     pub(super) fn begins(&self, id: Uuid, number: u32) -> bool {
         number == 0 && !self.by_id.contains_key(&id)
     }
 
-    /// Begins a snapshot. Returns the store of one that had to make room and was read to its end.
+    /// Starts a download. If the limit is reached, evicts a finished download and returns its store.
     ///
     /// # Errors
-    /// If too many others are being read.
+    /// Fails if the limit is reached and no download has finished.
     pub(super) fn begin(
         &mut self,
         now: Instant,
@@ -54,9 +53,9 @@ impl Downloads {
         encoder: Encoder,
     ) -> Result<Option<Store>, Error> {
         let mut gone = None;
-        if self.by_id.len() >= AT_ONCE {
+        if self.by_id.len() >= MAX_DOWNLOADS {
             let finished = self.by_id.iter().find(|(_, download)| download.encoder.is_finished()).map(|(id, _)| *id);
-            let finished = finished.ok_or(Error::Busy { what: Busy::Snapshots, limit: AT_ONCE as u64 })?;
+            let finished = finished.ok_or(Error::Busy { what: Busy::Snapshots, limit: MAX_DOWNLOADS as u64 })?;
             gone = self.by_id.remove(&finished).map(|download| download.encoder.into_store());
         }
         let (index, term) = (meta.position.index, meta.position.term);
@@ -64,10 +63,10 @@ impl Downloads {
         Ok(gone)
     }
 
-    /// Returns the next piece, or the last one again.
+    /// Returns chunk `number`, which must be the next chunk or the most recently served one.
     ///
     /// # Errors
-    /// If there is no such snapshot any more, or the piece is neither of these.
+    /// Fails if the download no longer exists, or if any other chunk is requested.
     pub(super) fn piece(&mut self, now: Instant, id: Uuid, number: u32) -> Result<snapshot::Piece, Error> {
         let download = self.by_id.get_mut(&id).ok_or(Error::SnapshotGone)?;
         download.asked = now;
@@ -80,14 +79,14 @@ impl Downloads {
         Ok(snapshot::Piece { index: download.index, term: download.term, bytes: download.last.clone(), is_last })
     }
 
-    /// Returns when the next one is forgotten.
+    /// Returns when the next idle download expires.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.by_id.values().map(|download| download.asked + FORGET_AFTER).min()
+        self.by_id.values().map(|download| download.asked + IDLE_TIMEOUT).min()
     }
 
     /// Drops idle downloads, and returns their stores.
-    pub(super) fn forget_unread(&mut self, now: Instant) -> Vec<Store> {
-        let unread = self.by_id.extract_if(.., |_, download| download.asked + FORGET_AFTER <= now);
+    pub(super) fn drop_idle(&mut self, now: Instant) -> Vec<Store> {
+        let unread = self.by_id.extract_if(.., |_, download| download.asked + IDLE_TIMEOUT <= now);
         unread.map(|(_, download)| download.encoder.into_store()).collect()
     }
 }
@@ -104,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_come_in_order_and_the_last_one_again() {
+    fn chunks_are_served_in_order_and_the_latest_can_be_retried() {
         let (mut downloads, id, now) = (Downloads::default(), Uuid::from_u128(1), Instant::ZERO);
         assert_eq!(downloads.piece(now, id, 0), Err(Error::SnapshotGone));
         begin(&mut downloads, now, 1).unwrap();
@@ -120,20 +119,20 @@ mod tests {
     }
 
     #[test]
-    fn unread_snapshots_are_forgotten_and_finished_ones_make_room() {
+    fn idle_downloads_expire_and_finished_ones_are_evicted() {
         let (mut downloads, now) = (Downloads::default(), Instant::ZERO);
-        for n in 0..AT_ONCE as u128 {
+        for n in 0..MAX_DOWNLOADS as u128 {
             assert!(begin(&mut downloads, now, n).unwrap().is_none());
         }
         assert!(matches!(begin(&mut downloads, now, 99), Err(Error::Busy { what: Busy::Snapshots, .. })));
-        let later = now + FORGET_AFTER / 2;
+        let later = now + IDLE_TIMEOUT / 2;
         let mut number = 0;
         while !downloads.piece(later, Uuid::from_u128(3), number).unwrap().is_last {
             number += 1;
         }
         assert!(begin(&mut downloads, later, 99).unwrap().is_some());
-        assert_eq!(downloads.poll_timeout(), Some(now + FORGET_AFTER));
-        assert_eq!(downloads.forget_unread(now + FORGET_AFTER).len(), AT_ONCE - 1);
-        assert_eq!(downloads.poll_timeout(), Some(later + FORGET_AFTER));
+        assert_eq!(downloads.poll_timeout(), Some(now + IDLE_TIMEOUT));
+        assert_eq!(downloads.drop_idle(now + IDLE_TIMEOUT).len(), MAX_DOWNLOADS - 1);
+        assert_eq!(downloads.poll_timeout(), Some(later + IDLE_TIMEOUT));
     }
 }

@@ -1,31 +1,32 @@
-//! Cleanup: removes everything of the job from the store.
+//! The coordinator's cleanup phase, which removes the job's session and keys from the store.
 //!
-//! The coordinator first destroys the session. Its keys go with it, and no agent can write any more. Then it deletes
-//! what is left, if the job was ever written: before that, every key is locked. If the session is just being created,
-//! the coordinator waits for it and destroys it. At last it closes the inbox.
+//! The coordinator first destroys the session, which deletes the locked keys and stops agents from writing more. If the
+//! job was written, the coordinator then deletes any remaining keys. (Until the job is written, every key is locked, so
+//! no key can remain.) If the session is still being created, the coordinator waits for the response and then destroys
+//! the session. Finally, the coordinator closes the inbox.
 
 use super::{Coordinator, CoordinatorEvent, Outcome, Output, Phase, Purpose, RETRY_INTERVAL, RequestError};
 use crate::api::Response;
 use crate::services::exec::layout::JobPath;
 use crate::time::{Duration, Instant};
 
-/// Limit for the whole cleanup. What is left then goes when the session's TTL expires.
+/// The timeout for the whole cleanup. Any remaining keys are deleted when the session's TTL expires.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Progress of the cleanup.
+/// The state of the cleanup.
 #[derive(Debug)]
 pub(super) struct Cleanup {
     pub(super) deadline: Instant,
-    /// The next step, once the session is known.
+    /// The next cleanup request. It is sent once the session ID is known.
     next: Option<Purpose>,
-    /// Whether there may be keys that do not go with the session.
+    /// Whether some keys may survive the session and must be deleted explicitly.
     deletes_keys: bool,
-    /// The latest error.
+    /// The most recent error.
     error: Option<String>,
 }
 
 impl Coordinator {
-    /// Begins the cleanup.
+    /// Records the job's outcome and starts the cleanup.
     pub(super) fn start_cleanup(&mut self, now: Instant, outcome: Outcome) {
         if matches!(self.phase, Phase::Cleanup(_) | Phase::Done) {
             return;
@@ -42,7 +43,7 @@ impl Coordinator {
         self.phase = Phase::Cleanup(Cleanup { deadline, next, deletes_keys, error: None });
     }
 
-    /// Takes the next step if no request is open.
+    /// Starts the next cleanup step if no request is pending, or gives up at the deadline.
     pub(super) fn continue_cleanup(&mut self, now: Instant) {
         let Phase::Cleanup(cleanup) = &mut self.phase else { return };
         if now >= cleanup.deadline {
@@ -64,7 +65,7 @@ impl Coordinator {
         }
     }
 
-    /// Takes a response during the cleanup. Returns `false` if there is no cleanup.
+    /// Handles a response during the cleanup. Returns `false` if no cleanup is in progress.
     pub(super) fn handle_cleanup_response(&mut self, purpose: &Purpose, response: &Response) -> bool {
         let Phase::Cleanup(cleanup) = &mut self.phase else { return false };
         match (purpose, response) {
@@ -80,11 +81,11 @@ impl Coordinator {
         true
     }
 
-    /// Takes an error during the cleanup. Returns `false` if there is no cleanup.
+    /// Handles an error during the cleanup. Returns `false` if no cleanup is in progress.
     pub(super) fn handle_cleanup_error(&mut self, now: Instant, purpose: &Purpose, error: &RequestError) -> bool {
         let Phase::Cleanup(cleanup) = &mut self.phase else { return false };
         match purpose {
-            // Nobody knows whether the session was created after all; its TTL removes it. An inbox without requests
+            // No retry is needed. If the session was created despite the error, its TTL removes it. An idle inbox
             // closes by itself.
             Purpose::CreateSession | Purpose::CloseInbox => {}
             _ if error.is_transient => {

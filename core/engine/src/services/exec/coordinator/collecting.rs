@@ -1,35 +1,38 @@
-//! Collects output that arrives on the direct stream. The coordinator's agent receives it (`collector.rs`), if it can.
+//! Fetches command output from the coordinator's agent (`collector.rs`). The nodes send this output to that agent over
+//! the direct stream.
 //!
-//! The next request follows when the user has seen the output of the last one: it acknowledges that output, and the nodes
-//! may send more. One that still waits for output is replaced if more can be acknowledged than it did, since the nodes
-//! may be waiting for just that. While the user is slow, a keepalive now and then keeps the inbox open. A lasting error ends the collection, and the agents write everything into the store.
+//! The coordinator sends the next request once the user has seen the previous output. That request acknowledges the
+//! output, which lets the nodes send more. A pending request is replaced as soon as more output can be acknowledged,
+//! because the nodes may be blocked on that acknowledgement. While earlier output is still waiting to be shown to the
+//! user, periodic keepalives keep the inbox open. A persistent error ends the collection, and the agents fall back to
+//! the store.
 
 use super::{Coordinator, LISTING_WAIT, Purpose, RETRY_INTERVAL, RequestError, TIMEOUT};
 use crate::api::exec::{Inbox, Piece, Progress, Request};
 use crate::time::{Duration, Instant};
 
-/// Longest time between two requests. The agent closes the inbox after a multiple of it.
+/// The maximum time between two requests. The agent's idle timeout for the inbox is several times as long.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 
-/// State of an open inbox.
+/// The state of an open inbox.
 #[derive(Debug)]
 pub(super) struct Collecting {
-    /// Time of the latest request.
+    /// The time of the most recent request.
     requested_at: Instant,
-    /// Number of pieces that it acknowledged, of all nodes together.
+    /// The number of chunks acknowledged so far, summed over all nodes.
     acknowledged: u64,
-    /// When the first error occurred of those that still last.
+    /// The time at which requests began to fail, or `None` if they are not failing.
     pub(super) failing_since: Option<Instant>,
 }
 
 impl Coordinator {
-    /// Takes the inbox on the coordinator's agent, if it opened one, and writes the job.
+    /// Records the inbox, if the coordinator's agent opened one. Then writes the job to the store.
     pub(super) fn handle_inbox(&mut self, now: Instant, inbox: Option<Inbox>) {
         self.collecting = inbox.map(|_| Collecting { requested_at: now, acknowledged: 0, failing_since: None });
         self.write_job(inbox);
     }
 
-    /// Requests more output if the user has seen everything, or sends a keepalive if that is due.
+    /// Requests more output if the user has seen all earlier output. Also sends a keepalive when one is due.
     pub(super) fn continue_collecting(&mut self, now: Instant) {
         let keepalive_due = self.keepalive_at().is_some_and(|at| at <= now);
         let (has_pending, acknowledged) = (self.has_pending_collect(), self.nodes.acknowledged_pieces());
@@ -44,7 +47,7 @@ impl Coordinator {
         }
     }
 
-    /// Returns when the next keepalive is due, while no output is requested.
+    /// Returns when the next keepalive is due, or `None` if no keepalive is needed.
     pub(super) fn keepalive_at(&self) -> Option<Instant> {
         let waits = self.undelivered > 0 && !self.has_pending_collect();
         self.collecting.as_ref().filter(|_| waits).map(|collecting| collecting.requested_at + KEEPALIVE_INTERVAL)
@@ -55,7 +58,7 @@ impl Coordinator {
         self.pending.values().any(collects) || self.retries.iter().any(|(_, purpose)| collects(purpose))
     }
 
-    /// Returns the next request: for more output, or as a keepalive.
+    /// Returns the next request, which either fetches more output or is a keepalive.
     pub(super) fn collect_request(&self) -> Option<Request> {
         let path = self.path.as_ref()?;
         let (prefix, session) = (self.options.prefix.clone(), path.session());
@@ -67,7 +70,7 @@ impl Coordinator {
                 wait: Some(LISTING_WAIT),
             });
         }
-        // A keepalive requests no output: it claims to know all pieces, and acknowledges none.
+        // A keepalive must not fetch output, so it claims to have all chunks and acknowledges none.
         let all = |(name, _)| (name, Progress { taken: 0, have: u32::MAX });
         let progress = self.nodes.progress().into_iter().map(all).collect();
         Some(Request::Collect { prefix, session, progress, wait: Some(Duration::from_nanos(1)) })
@@ -78,7 +81,7 @@ impl Coordinator {
         if let Some(collecting) = &mut self.collecting
             && collecting.failing_since.take().is_some()
         {
-            self.restart_silence(now);
+            self.restart_idle_timer(now);
         }
         for piece in pieces {
             let events = self.nodes.handle_piece(now, piece);
@@ -86,7 +89,7 @@ impl Coordinator {
         }
     }
 
-    /// Repeats a failed request, or ends the collection if the error lasts.
+    /// Retries a failed request, or stops collecting if the error is permanent or persists.
     pub(super) fn handle_collecting_error(&mut self, now: Instant, error: &RequestError) {
         let Some(collecting) = &mut self.collecting else { return };
         let since = *collecting.failing_since.get_or_insert(now);
@@ -94,8 +97,8 @@ impl Coordinator {
             return self.retries.push((now + RETRY_INTERVAL, Purpose::Collect));
         }
         self.collecting = None;
-        self.restart_silence(now);
-        // If the inbox still exists, the agents must learn that nobody reads it.
+        self.restart_idle_timer(now);
+        // If the inbox still exists, close it so that the agents fall back to the store.
         self.request_for(Purpose::CloseInbox);
     }
 }

@@ -1,4 +1,5 @@
-//! End of a job: all expected nodes have ended, or all nodes are silent.
+//! Decides when a job is complete and builds its summary. A job is complete when all expected nodes have finished, or
+//! when the idle timeout expires.
 
 use super::expected::Expected;
 use super::rollout::Rollout;
@@ -6,10 +7,10 @@ use super::{Coordinator, CoordinatorEvent, NodeResult, NodeStatus, Outcome, Purp
 use crate::time::Instant;
 
 impl Coordinator {
-    /// Gives up silent nodes of a rollout, each of which has a deadline of its own.
+    /// Gives up on nodes that have timed out during a rollout. Each node has its own deadline.
     pub(super) fn drop_silent_nodes(&mut self, now: Instant) {
         let Some(rollout) = &self.rollout else { return };
-        if !self.counts_silence() {
+        if !self.is_idle_timer_running() {
             return;
         }
         let silent: Vec<String> = rollout
@@ -24,7 +25,7 @@ impl Coordinator {
         }
     }
 
-    /// Returns when a node that was started at `started_at` has been silent for too long.
+    /// Returns the idle deadline of a node that was started at `started_at`.
     pub(super) fn deadline_of(&self, name: &str, started_at: Instant) -> Instant {
         let since =
             self.nodes.last_seen(name).map_or(started_at, |seen| seen.max(started_at)).max(self.listening_since);
@@ -45,7 +46,7 @@ impl Coordinator {
         }
     }
 
-    /// Returns whether all nodes have ended that can be expected to.
+    /// Returns whether all expected nodes have finished.
     pub(super) fn have_all_ended(&self) -> bool {
         if let Some(rollout) = &self.rollout {
             return rollout.is_over();
@@ -55,7 +56,7 @@ impl Coordinator {
         *certain && !nodes.is_empty() && none_running && nodes.iter().all(|node| self.nodes.exit_code(node).is_some())
     }
 
-    /// Returns when the job ends if nothing else happens.
+    /// Returns the time at which the job will end if no further input arrives.
     pub(super) fn next_end(&self) -> Instant {
         if let Some(settled_at) = self.settled_at {
             return settled_at;
@@ -69,17 +70,17 @@ impl Coordinator {
         }
     }
 
-    /// Returns when all nodes have been silent for too long.
+    /// Returns the time at which the job's idle timeout expires.
     pub(super) fn quiet_end(&self) -> Instant {
         let is_running = self.nodes.acknowledged > self.nodes.completed;
         self.quiet_since + if is_running { 2 * self.options.wait } else { self.options.wait }
     }
 
-    /// Returns whether silence counts: the coordinator must be able to hear the nodes.
-    pub(super) fn counts_silence(&self) -> bool {
+    /// Returns whether the idle timeout is running. It runs only while the coordinator can observe the nodes.
+    pub(super) fn is_idle_timer_running(&self) -> bool {
         let firing = self.pending.values().any(|purpose| matches!(purpose, Purpose::FireEvent(_)));
         let collects = self.collecting.as_ref().is_none_or(|collecting| collecting.failing_since.is_none());
-        // While the user has not seen all events, there may be more output that was not requested yet.
+        // While events are waiting to be shown to the user, there may be output that has not been fetched yet.
         self.failing_since.is_none() && collects && self.undelivered == 0 && self.nodes.is_idle() && !firing
     }
 
@@ -89,7 +90,8 @@ impl Coordinator {
         self.start_cleanup(now, Outcome::Success);
     }
 
-    /// Returns a summary with only the nodes that were skipped from the start. A node that answered all the same is not among them.
+    /// Returns a summary that contains only the skipped nodes. A node is omitted if it was skipped at the start but
+    /// responded anyway.
     fn summary_of_skipped(&self) -> Summary {
         let skipped = self.expected.skipped.iter().filter(|(node, _)| !self.nodes.has_acknowledged(node));
         let skipped: Vec<Skipped> = skipped.map(|(node, reason)| Skipped::new(node, *reason)).collect();
@@ -112,9 +114,9 @@ impl Coordinator {
             results: self.nodes.results().collect(),
             ..self.summary_of_skipped()
         };
-        // A node that was addressed by name must answer. Otherwise, a node that has not said that it takes part may have
+        // A node must respond if it was addressed by name or advertises remote execution. Any other node may have
         // remote execution disabled.
-        let must_answer = |node| self.rollout.is_some() || self.expected.willing.contains(node);
+        let must_answer = |node| self.rollout.is_some() || self.expected.exec_enabled.contains(node);
         for node in &summary.silent {
             match must_answer(node) {
                 true => summary.results.push(NodeResult::new(node, NodeStatus::Silent)),

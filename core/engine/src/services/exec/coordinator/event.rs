@@ -10,33 +10,34 @@ use crate::id::SessionId;
 use crate::services::exec::report::NodeStatus;
 use crate::time::Duration;
 
-/// ID of a request, unique within one coordinator.
+/// The ID of a request, unique within one coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RequestId(pub(super) u64);
 
-/// Something for the coordinator's owner to do.
+/// An action for the coordinator's driver to perform.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output {
-    /// Makes a request. The response goes to [`Coordinator::handle_answer`](super::Coordinator::handle_answer).
+    /// Makes a request. The driver passes the response to
+    /// [`Coordinator::handle_answer`](super::Coordinator::handle_answer).
     Request {
-        /// Identifies the response.
+        /// The ID that matches the response to this request.
         id: RequestId,
         /// The request.
         call: Box<Call>,
     },
-    /// Cancels a request, whose response is not needed any more.
+    /// Cancels a request whose response is no longer needed.
     Cancel(RequestId),
-    /// Shows an event to the user. [`Coordinator::told`](super::Coordinator::told) confirms it; until then, the
-    /// coordinator asks for no further output.
+    /// Shows an event to the user. The driver must confirm the event with
+    /// [`Coordinator::told`](super::Coordinator::told). Until then, the coordinator fetches no more output.
     Event(CoordinatorEvent),
 }
 
 /// The reason why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestError {
-    /// Text for the user.
+    /// The error message for the user.
     pub text: String,
-    /// Whether the request may succeed soon, for instance after an election.
+    /// Whether a retry may succeed soon, for example after an election.
     pub is_transient: bool,
 }
 
@@ -49,23 +50,23 @@ impl fmt::Display for RequestError {
 /// The result of a request.
 pub type Answer = Result<Response, RequestError>;
 
-/// An event in the course of a job.
+/// An event that reports the progress of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CoordinatorEvent {
     /// A node matches the filters, but will not run the command. These events precede [`Expected`](Self::Expected).
     Skipped(Skipped),
-    /// The coordinator knows which nodes to expect.
+    /// The coordinator has determined which nodes to expect.
     Expected {
-        /// Names of the live nodes that match the filters.
+        /// The names of the live nodes that match the filters.
         nodes: Vec<String>,
-        /// Whether the list is complete, so that the job is over when all of them have ended.
+        /// Whether the list is complete. If so, the job ends as soon as all these nodes have finished.
         certain: bool,
     },
-    /// In another datacenter, the session will belong to a server there.
+    /// The job runs in a remote datacenter. The job's session will be attached to this server in that datacenter.
     Bound {
-        /// Name of the server.
+        /// The name of the server.
         node: String,
-        /// Datacenter of the server.
+        /// The datacenter of the server.
         datacenter: String,
     },
     /// The session has been created.
@@ -74,67 +75,67 @@ pub enum CoordinatorEvent {
     JobWritten,
     /// A user event has announced the job.
     Fired {
-        /// ID of the event.
+        /// The ID of the event.
         event: uuid::Uuid,
-        /// Names of the nodes that the event addresses in a rollout; none if it is for all nodes that match the
+        /// The names of the target nodes, if the job is a rollout. Empty if the event targets all nodes that match the
         /// filters.
         nodes: Vec<String>,
     },
-    /// A node has acknowledged the job and starts the command.
+    /// A node has acknowledged the job and is about to run the command.
     Acknowledged(String),
     /// The command is still running on a node.
     Heartbeat(String),
-    /// The command has written output on a node. Pieces come in order and without gaps.
+    /// The command has written output on a node. Chunks are reported in order and without gaps.
     Wrote {
-        /// Name of the node.
+        /// The name of the node.
         node: String,
-        /// Never empty. It may begin or end within a line: see [`Lines`](super::Lines).
+        /// A non-empty chunk of output. It may start or end in the middle of a line (see [`Lines`](super::Lines)).
         output: Bytes,
     },
-    /// An agent has reported the details of its result. [`Ended`](Self::Ended) follows directly.
+    /// An agent has reported the details of its result. [`Ended`](Self::Ended) follows immediately.
     Reported(NodeResult),
-    /// The command has ended on a node. No further event concerns that node.
+    /// The command has ended on a node. This is the last event for that node.
     Ended {
-        /// Name of the node.
+        /// The name of the node.
         node: String,
-        /// Exit code: 0 for success, -1 if the command was killed.
+        /// The exit code, which is 0 for success and -1 if the command was killed.
         code: i32,
     },
-    /// The rollout stops: the command failed on a node, or the node was silent for too long.
+    /// The rollout has stopped because a node failed or timed out.
     Stopped {
-        /// Name of the node.
+        /// The name of the node.
         node: String,
     },
-    /// The job is over. The cleanup begins.
+    /// The job has finished, and the cleanup is starting.
     Finished(Summary),
-    /// The job has failed for this reason. The cleanup begins.
+    /// The job has failed for this reason, and the cleanup is starting.
     Failed(String),
-    /// The cleanup failed for this reason. Keys remain until the session expires.
+    /// The cleanup failed for this reason. The job's keys remain until the session expires.
     LeftBehind(String),
 }
 
-/// Summary of a job.
+/// The summary of a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Number of nodes on which the command has ended.
+    /// The number of nodes on which the command has ended.
     pub completed: usize,
-    /// Number of nodes that acknowledged the job.
+    /// The number of nodes that acknowledged the job.
     pub acknowledged: usize,
-    /// Number of nodes on which the command failed.
+    /// The number of nodes on which the command failed.
     pub failed: usize,
-    /// Names of the nodes that acknowledged the job and wrote no exit code.
+    /// The names of the nodes that acknowledged the job but wrote no exit code.
     pub unfinished: Vec<String>,
-    /// Names of the expected nodes that did not acknowledge the job.
+    /// The names of the expected nodes that did not acknowledge the job.
     pub silent: Vec<String>,
-    /// Names of the nodes that match the filters, and whose configuration disables remote execution.
+    /// The names of the nodes that match the filters but have remote execution disabled.
     pub disabled: Vec<String>,
-    /// Names of the nodes on which the command was not started, as the rollout had stopped.
+    /// The names of the nodes that never started the command because the rollout stopped.
     pub not_started: Vec<String>,
-    /// Time since the job was announced.
+    /// The time since the job was announced.
     pub took: Duration,
-    /// The results of the nodes that ran the job or should have run it, sorted by name.
+    /// The per-node results, sorted by node name. The list covers every node that ran the job or should have run it.
     pub results: Vec<NodeResult>,
-    /// The other nodes that match the filters, sorted by name.
+    /// The nodes that match the filters but were skipped, sorted by name.
     pub skipped: Vec<Skipped>,
 }
 
@@ -150,20 +151,21 @@ impl Summary {
         self.results.iter().filter(|result| result.status != NodeStatus::Succeeded)
     }
 
-    /// Returns whether the command succeeded on every node that acknowledged the job, and no rollout was stopped.
+    /// Returns whether the job succeeded. The command must have succeeded on every node that acknowledged the job, and
+    /// a rollout must not have stopped early.
     #[must_use]
     pub fn is_success(&self) -> bool {
         self.failed == 0 && self.unfinished.is_empty() && self.not_started.is_empty()
     }
 }
 
-/// Outcome of a job.
+/// The outcome of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The command succeeded on every node that acknowledged the job, and all that must have done so. These are the nodes
-    /// that say that they take part in remote execution; in a rollout, all nodes.
+    /// The job succeeded. All required nodes acknowledged the job, and the command succeeded on every node that
+    /// acknowledged it. A node is required if it advertises remote execution. In a rollout, all nodes are required.
     Success,
-    /// The command did not succeed everywhere.
+    /// The job did not succeed on at least one node.
     Unsuccessful,
     /// The job could not be run.
     Failed,

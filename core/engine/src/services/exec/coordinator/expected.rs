@@ -1,13 +1,15 @@
-//! Expected nodes: the live members that match the job's filters.
+//! Determines which nodes are expected to respond to a job. These are the live members that match the job's filters.
 //!
-//! The coordinator's agent knows the members of its own datacenter by gossip. The catalog says which services they run;
-//! each agent keeps its part of it up to date. In another datacenter, the catalog answers both questions.
+//! For the local datacenter, the members come from the agent's gossip pool. Their services come from the catalog, where
+//! each agent keeps its own entries up to date. For a remote datacenter, both members and services come from the
+//! catalog.
 //!
-//! A member's tag says whether it takes part in remote execution. Those that do not are not expected, and those that do
-//! must answer. Matching nodes that are not expected are *skipped*, each with a reason.
+//! A member advertises in a gossip tag whether it has remote execution enabled. If remote execution is enabled, the
+//! member must respond. If it is disabled, no response is expected. A node that matches the filters but is not expected
+//! to respond is *skipped*, and the reason is recorded.
 //!
-//! With access control, the catalog hides the services that the token may not read, and nothing tells that it did. A list by
-//! service is then never complete.
+//! With access control enabled, the catalog silently hides the services that the token may not read. If nodes are
+//! selected by service, the resulting list is therefore never considered complete.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -24,24 +26,25 @@ use crate::protocol::{PROTOCOL_TAG, Protocol};
 use crate::services::event::{Audience, Target};
 use crate::services::exec::layout::CommandSpec;
 
-/// Limit of open requests.
+/// The maximum number of concurrent requests.
 const WINDOW: usize = 16;
-/// Limit of nodes in another datacenter whose services are looked up, unless the result is required. Each lookup takes long
-/// there, and the result decides nothing: it is not complete, and does not tell who takes part.
+/// The node limit for service lookups in a remote datacenter. The limit does not apply if the job requires the result.
+/// Remote lookups are slow, and their result is only informational: it is incomplete and does not show which nodes have
+/// remote execution enabled.
 const MAX_REMOTE_LOOKUPS: usize = 512;
 
-/// Subject of a request.
+/// The data that a lookup request fetches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum LookupRequest {
     /// All members.
     Nodes,
-    /// The nodes that the job selects by facts.
+    /// The nodes that the job selects through a catalog query.
     Selection,
-    /// Services of one node.
+    /// The services of one node.
     Services(String),
 }
 
-/// Lookup of the expected nodes.
+/// The state of the lookup of expected nodes. A node is expected if it should respond to the job.
 #[derive(Debug)]
 pub(super) struct Lookup {
     audience: Audience,
@@ -49,21 +52,21 @@ pub(super) struct Lookup {
     selection: Option<Selection>,
     /// The nodes that `selection` has selected, once they are known.
     selected: Option<BTreeSet<String>>,
-    /// Whether the job skips agents before protocol 10.
+    /// Whether the job skips agents older than protocol 10.
     needs_new_agents: bool,
     /// Whether the job runs a named command.
     is_named: bool,
     /// The name of the coordinator's agent.
     agent: String,
-    /// Whether the result is required, however many nodes there are.
+    /// Whether the job cannot proceed without the result. If so, `MAX_REMOTE_LOOKUPS` does not apply.
     is_required: bool,
-    /// Number of members that the coordinator's agent reports; `None` in another datacenter.
+    /// The number of members in the local datacenter, as reported by the coordinator's agent. `None` if unknown.
     member_count: Option<usize>,
     is_remote: bool,
     /// Whether the catalog may hide services.
     has_access_control: bool,
     read: ReadOptions,
-    /// The requests that do not depend on any response, and are not made yet.
+    /// The initial requests that have not been sent yet. They do not depend on any response.
     first_requests: Vec<LookupRequest>,
     /// The members that cannot run the job.
     unavailable: BTreeMap<String, SkipReason>,
@@ -72,25 +75,25 @@ pub(super) struct Lookup {
     to_look_up: VecDeque<String>,
     pending: usize,
     found: BTreeSet<String>,
-    /// The members that say that they take part in remote execution.
-    willing: BTreeSet<String>,
+    /// The members that advertise remote execution.
+    exec_enabled: BTreeSet<String>,
     certain: bool,
-    /// Whether the lookup ended early, with a part of the nodes.
-    cut_short: bool,
-    /// The reason why the lookup has no result.
+    /// Whether the lookup ended early with a partial result.
+    ended_early: bool,
+    /// The reason why the lookup failed.
     failure: Option<String>,
 }
 
-/// The nodes that will answer.
+/// The nodes that are expected to respond.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Expected {
-    /// Names of the nodes.
+    /// The names of the nodes.
     pub(super) nodes: BTreeSet<String>,
     /// Whether the list is complete.
     pub(super) certain: bool,
-    /// Those of the nodes that say that they take part in remote execution. Agents of Consul say nothing about it.
-    pub(super) willing: BTreeSet<String>,
-    /// The matching nodes that are not expected.
+    /// The expected nodes that advertise remote execution. Consul agents never advertise it.
+    pub(super) exec_enabled: BTreeSet<String>,
+    /// The nodes that match the filters but are not expected to respond.
     pub(super) skipped: BTreeMap<String, SkipReason>,
 }
 
@@ -118,14 +121,15 @@ impl Lookup {
             to_look_up: VecDeque::new(),
             pending: 0,
             found: BTreeSet::new(),
-            willing: BTreeSet::new(),
+            exec_enabled: BTreeSet::new(),
             certain: false,
-            cut_short: false,
+            ended_early: false,
             failure: None,
         })
     }
 
-    /// Takes the description of the coordinator's agent. `is_remote` says whether the job runs in another datacenter.
+    /// Records information about the coordinator's agent. `is_remote` indicates that the job runs in a remote
+    /// datacenter.
     pub(super) fn handle_agent_info(&mut self, info: &agent::AgentInfo, is_remote: bool) {
         self.is_remote = is_remote;
         self.agent.clone_from(&info.config.node_name);
@@ -157,7 +161,7 @@ impl Lookup {
         Some((LookupRequest::Services(name), request.into()))
     }
 
-    /// Takes the result of a request.
+    /// Handles the result of a request.
     pub(super) fn handle_answer(&mut self, subject: LookupRequest, answer: Answer) {
         self.pending = self.pending.saturating_sub(1);
         match (subject, answer) {
@@ -191,8 +195,9 @@ impl Lookup {
                     self.found.insert(name);
                 }
             }
-            // Further requests may well fail too, each after a timeout. The nodes that were found must still answer.
-            (LookupRequest::Services(_), _) if !self.is_required => self.cut_short = true,
+            // Stop early, because further requests would probably time out too. The nodes found so far must still
+            // respond.
+            (LookupRequest::Services(_), _) if !self.is_required => self.ended_early = true,
             (_, Err(error)) => self.fail(&error.text),
             (_, Ok(_)) => self.fail("the response has an unexpected type"),
         }
@@ -216,35 +221,37 @@ impl Lookup {
         };
         self.members.insert(name.clone());
         self.unavailable.extend(reason.map(|reason| (name.clone(), reason)));
-        self.willing.extend((tag(EXEC_TAG) == Some("1")).then(|| name.clone()));
+        self.exec_enabled.extend((tag(EXEC_TAG) == Some("1")).then(|| name.clone()));
         // The coordinator's agent fires the event. With access control, any server may fire it instead.
         let may_fire = *name == self.agent || self.has_access_control && tag("role") == Some("consul");
         if self.is_named && is_old && may_fire && member.status == MemberStatus::Alive {
-            self.failure = Some(format!("the agent {name} is too old to announce named commands: upgrade it first"));
+            self.failure =
+                Some(format!("the agent {name} is too old to report which named commands it has: upgrade it first"));
         }
     }
 
-    /// Applies the filter for node names to the members.
+    /// Applies the node name filter to the members.
     fn filter_members(&mut self) {
-        // Services do not matter yet.
+        // Services are checked later, once they have been looked up.
         let named: Vec<String> =
             self.members.iter().filter(|name| self.audience.may_have_node(name)).cloned().collect();
         if !self.by_service {
             self.found.extend(named);
         } else if self.is_remote && !self.is_required && named.len() > MAX_REMOTE_LOOKUPS {
-            self.fail("the datacenter has too many nodes");
+            self.fail("the remote datacenter has too many nodes to look up the services of each");
         } else {
             self.to_look_up.extend(named);
         }
     }
 
-    /// Returns the expected nodes, or the reason why they are unknown, once the lookup has ended.
+    /// Returns the result of the lookup, which is either the expected nodes or an error message. Returns `None` if the
+    /// lookup is still in progress.
     pub(super) fn result(&self) -> Option<Result<Expected, String>> {
         if let Some(failure) = &self.failure {
             return Some(Err(failure.clone()));
         }
         let over =
-            self.cut_short || (self.first_requests.is_empty() && self.pending == 0 && self.to_look_up.is_empty());
+            self.ended_early || (self.first_requests.is_empty() && self.pending == 0 && self.to_look_up.is_empty());
         over.then(|| Ok(self.expected()))
     }
 
@@ -263,9 +270,9 @@ impl Lookup {
                 self.selected.iter().flatten().filter(is_external).map(|name| (name.clone(), SkipReason::NoAgent)),
             );
         }
-        let willing = self.willing.intersection(&nodes).cloned().collect();
+        let exec_enabled = self.exec_enabled.intersection(&nodes).cloned().collect();
         let reads_catalog = self.by_service || self.selection.is_some();
-        let may_lack_nodes = self.is_remote || self.cut_short || (reads_catalog && self.has_access_control);
-        Expected { nodes, certain: self.certain && !may_lack_nodes, willing, skipped }
+        let may_lack_nodes = self.is_remote || self.ended_early || (reads_catalog && self.has_access_control);
+        Expected { nodes, certain: self.certain && !may_lack_nodes, exec_enabled, skipped }
     }
 }

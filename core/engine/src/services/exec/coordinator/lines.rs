@@ -1,22 +1,23 @@
-//! Joins pieces of output into lines.
+//! Reassembles chunks of output into lines.
 
 use std::collections::BTreeMap;
 
 use memchr::memchr;
 
-/// Length beyond which a line is returned in parts.
+/// The maximum line length. Longer lines are split.
 const MAX_LINE_BYTES: usize = 16 << 10;
 
-/// Joins the output of each node into lines, as pieces may end anywhere within a line.
+/// Reassembles each node's output into lines. Chunks may end anywhere within a line.
 #[derive(Clone, Debug, Default)]
 pub struct Lines {
-    /// The incomplete last line of each node: never empty, and at most [`MAX_LINE_BYTES`] long.
+    /// The incomplete last line of each node's output. A stored line is never empty, and is at most [`MAX_LINE_BYTES`]
+    /// long.
     partial: BTreeMap<String, Vec<u8>>,
 }
 
 impl Lines {
-    /// Takes a piece of output, and passes each line that it completes to `each`, without the newline. Copies only
-    /// lines that span several pieces, as there may be millions of lines.
+    /// Adds a chunk of output and calls `each` for every completed line, without the newline. There may be millions of
+    /// lines, so a line is copied only if it spans several chunks.
     pub fn push(&mut self, node: &str, output: &[u8], mut each: impl FnMut(&[u8])) {
         let mut rest = output;
         let mut partial = self.partial.remove(node).unwrap_or_default();
@@ -43,7 +44,7 @@ impl Lines {
         }
     }
 
-    /// Removes and returns a node's incomplete last line. Call this when nothing more follows, or not for a while.
+    /// Removes and returns a node's incomplete last line. Call this when the node's output has ended or paused.
     pub fn finish(&mut self, node: &str) -> Option<Vec<u8>> {
         self.partial.remove(node)
     }
@@ -66,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_are_joined_into_lines() {
+    fn chunks_are_joined_into_lines() {
         let mut lines = Lines::default();
         assert_eq!(push(&mut lines, "one\ntw"), ["one"]);
         assert_eq!(push_of(&mut lines, "b", b"x\n"), ["x"]);
@@ -95,7 +96,7 @@ mod tests {
         }
 
         #[test]
-        fn endless_line_comes_in_parts(sizes in prop::collection::vec(1usize..9000, 1..12)) {
+        fn overlong_line_is_split(sizes in prop::collection::vec(1usize..9000, 1..12)) {
             let mut lines = Lines::default();
             let mut lines_read = 0;
             for size in &sizes {

@@ -1,25 +1,26 @@
-//! Coordinator of a job: runs a command on many nodes and reports output and exit codes.
+//! The coordinator of a job, which runs a command on many nodes and reports their output and exit codes.
 //!
-//! The coordinator is a state machine without I/O. It makes all requests to one agent, *its agent*, in the terms of
-//! [`api`]; whether they go there by HTTP or directly is up to its owner. The owner carries out its requests
-//! ([`Output::Request`]), passes on the responses ([`Coordinator::handle_answer`]), calls
-//! [`Coordinator::handle_timeout`] in time, and shows the user its events ([`Output::Event`]). The steps are Consul's,
-//! so agents of either kind take part:
+//! The coordinator is a state machine without I/O. It sends all requests to a single agent, *the coordinator's agent*,
+//! as [`api`] calls. The driver decides whether the calls go over HTTP or directly to the agent. The driver performs
+//! the requests ([`Output::Request`]) and passes back the responses ([`Coordinator::handle_answer`]). It also calls
+//! [`Coordinator::handle_timeout`] when a timeout is due, and shows events to the user ([`Output::Event`]).
 //!
-//! 1. Find out the name and datacenter of its agent, and which nodes to expect (`expected.rs`).
-//! 2. Create a session with a TTL and the behaviour `delete`, which deletes all keys of the job with it. The session
-//!    belongs to the node of its agent or, in another datacenter, to a server there. It is renewed as long as the job
-//!    lasts.
-//! 3. Write the job under a key that the session locks, and give the servers a moment to replicate it. If its agent can
-//!    collect output on the direct stream, the job names the inbox there (`collecting.rs`).
-//! 4. Fire an event (`announcement.rs`), which announces the job to all agents at once or to some at a time (`rollout.rs`).
-//! 5. Watch the keys, read new ones and report them (`nodes.rs`).
-//! 6. Finish when all expected nodes have ended. If others may still answer, finish after a time of silence, which is
-//!    twice as long while some node is known to be running the command.
-//! 7. Destroy the session and delete what may be left. This happens in any case, also after a failure or an
-//!    interruption.
+//! A job has the same steps as in Consul, so both Consul and Lictor agents can take part:
 //!
-//! The coordinator waits out transient errors, such as an election, and does not count silence meanwhile.
+//! 1. Look up the agent's name and datacenter, and the nodes that are expected to respond (`expected.rs`).
+//! 2. Create a session with a TTL and the behaviour `delete`, so that the job's keys are deleted with the session. The
+//!    session belongs to the agent's node, or to a server if the job runs in a remote datacenter. It is renewed until
+//!    the job ends.
+//! 3. Write the job to a key that the session locks, and give the servers a moment to replicate it. If the agent can
+//!    collect output over the direct stream, the job specifies an inbox on that agent (`collecting.rs`).
+//! 4. Fire an event (`announcement.rs`) that announces the job, either to all agents or in batches (`rollout.rs`).
+//! 5. Watch the job's keys, and read and report new ones (`nodes.rs`).
+//! 6. Finish when all expected nodes have finished. If other nodes may still respond, finish after an idle timeout,
+//!    which doubles while any node is known to be running the command.
+//! 7. Destroy the session and delete any remaining keys. This step also runs after a failure or an interruption.
+//!
+//! The coordinator retries after transient errors, such as those during an election. The idle timeout is suspended in
+//! the meantime.
 
 mod cleanup;
 mod collecting;
@@ -58,63 +59,64 @@ pub use lines::Lines;
 use nodes::{KeyToRead, Nodes};
 pub use options::{Canary, DEFAULT_HEALTH_WAIT, DEFAULT_WAIT, DEFAULT_WAIT_REPL, LONGEST_WAIT, Options, OptionsError};
 pub use results::{NodeResult, SkipReason, Skipped};
-use rollout::{Rollout, exactly};
+use rollout::{Rollout, exact_match_pattern};
 
-/// TTL of the session, as text and as a duration.
+/// The TTL of the session, as a string and as a duration.
 const TTL: (&str, Duration) = ("15s", Duration::from_secs(15));
-/// Interval between renewals of the session.
+/// The interval between session renewals.
 const RENEW_INTERVAL: Duration = Duration::from_millis(7500);
-/// Pause after a transient error.
+/// The delay before a request is retried after a transient error.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Time after which a transient error counts as permanent.
+/// The retry timeout. A transient error that keeps recurring for this long is treated as permanent.
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// Time to wait after all expected nodes have ended, for nodes that the list of members did not have yet.
+/// The extra time to wait after all expected nodes have finished. Nodes that were missing from the member list can
+/// still respond during this time.
 const SETTLE: Duration = Duration::from_millis(100);
-/// Error of a job whose keys are gone. They are deleted only with its session.
+/// The error message that is shown if a job's keys disappear. They disappear only when the job's session ends.
 const SESSION_LOST: &str = "The job's session ended before the job finished, so the job's keys were deleted";
-/// Longest duration of a blocking request. Proxies bear longer ones.
+/// The maximum duration of a blocking request. It is short enough to avoid proxy timeouts.
 const LISTING_WAIT: Duration = Duration::from_secs(30);
 
-/// Purpose of a request.
+/// The purpose of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Purpose {
     AgentInfo,
     Lookup(LookupRequest),
-    /// Finds a server of another datacenter that the session can belong to.
+    /// Finds a server in the remote datacenter. The session will be attached to that server.
     FindServer,
     CreateSession,
     WriteJob,
     FireEvent(Vec<String>),
     ListKeys,
-    /// Reads a key that was listed. Only a consistent read proves that it is gone.
+    /// Reads a key that appeared in a listing. Only a consistent read can prove that the key has been deleted.
     ReadKey(KeyToRead, Consistency),
     RenewSession,
-    /// Opens an inbox for the output on the coordinator's agent.
+    /// Opens an inbox on the coordinator's agent. The inbox collects the job's output.
     OpenInbox,
     Collect,
-    /// Closes that inbox.
+    /// Closes the inbox on the coordinator's agent.
     CloseInbox,
     DestroySession,
     DeleteKeys,
 }
 
-/// Progress of the job.
+/// The phase that the job has reached.
 #[derive(Debug)]
 enum Phase {
-    /// Finds out about the coordinator's agent and the expected nodes.
+    /// Looking up the coordinator's agent and the expected nodes.
     Discovering,
-    /// Creates the session and writes the job.
+    /// Creating the session and writing the job.
     Preparing,
-    /// Waits until this time for the servers to replicate the job.
+    /// Waiting for the servers to replicate the job. The wait ends at the given time.
     Replicating(Instant),
-    /// Follows the job on the nodes.
+    /// Tracking the job's progress on the nodes.
     Running,
-    /// Removes the session and the keys.
+    /// Removing the session and the keys.
     Cleanup(Cleanup),
     Done,
 }
 
-/// State machine that coordinates one job. See the [module](self).
+/// The state machine that coordinates one job. See the [module](self) documentation.
 #[derive(Debug)]
 pub struct Coordinator {
     command: CommandSpec,
@@ -124,46 +126,46 @@ pub struct Coordinator {
     last_id: u64,
     outputs: VecDeque<Output>,
     outcome: Option<Outcome>,
-    /// Name and datacenter of the coordinator's agent.
+    /// The name and datacenter of the coordinator's agent.
     agent: Option<(String, String)>,
-    /// Whether that agent can collect output on the direct stream.
+    /// Whether the coordinator's agent can collect output over the direct stream.
     can_collect: bool,
     /// Whether the job asks the agents for the details of their results.
     wants_details: bool,
     collecting: Option<Collecting>,
-    /// Number of events that the owner has not shown to the user yet, and since when there are any.
+    /// The number of events that the driver has not yet shown to the user, and the time at which that backlog began.
     undelivered: usize,
     undelivered_since: Option<Instant>,
     lookup: Lookup,
     expected: Expected,
     path: Option<JobPath>,
-    /// The event for the job, once the job is encoded.
+    /// The event that announces the job. It is set once the job has been encoded.
     announcement: Option<Announcement>,
     nodes: Nodes,
     rollout: Option<Rollout>,
-    /// Index that the next listing waits to pass.
+    /// The index to block on in the next listing of the job's keys.
     index: Index,
     has_seen_job: bool,
-    /// When the job was announced.
+    /// The time at which the job was announced.
     fired_at: Instant,
-    /// When a node last gave a sign of life.
+    /// The time of the most recent activity from any node.
     quiet_since: Instant,
-    /// Start of the current time in which silence counts.
+    /// The time at which the idle timeouts were last restarted.
     listening_since: Instant,
-    /// When the job finishes, as all expected nodes have ended.
+    /// The time at which the job will finish. It is set once all expected nodes have finished.
     settled_at: Option<Instant>,
     renew_at: Instant,
-    /// When the first error occurred of those that still last.
+    /// The time at which reads began to fail, or `None` if they are not failing.
     failing_since: Option<Instant>,
-    /// Requests to repeat, and when.
+    /// The requests to retry, each with the time at which it is due.
     retries: Vec<(Instant, Purpose)>,
 }
 
 impl Coordinator {
-    /// Creates a coordinator that is about to make its first request.
+    /// Creates a coordinator and queues its first request.
     ///
     /// # Errors
-    /// If the options or the command are invalid. No request has been made then.
+    /// Fails without making any request if the options or the command are invalid.
     pub fn new(command: CommandSpec, mut options: Options) -> Result<Self, OptionsError> {
         options.check(&command)?;
         let read = ReadOptions { consistency: consistency(&options), ..ReadOptions::default() };
@@ -205,7 +207,8 @@ impl Coordinator {
         Ok(coordinator)
     }
 
-    /// Returns the next output for the owner. Call this at the beginning and after each input until it returns `None`.
+    /// Returns the next output for the driver. After creating the coordinator and after each input, call this until it
+    /// returns `None`.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
@@ -217,8 +220,8 @@ impl Coordinator {
         let phase = match &self.phase {
             Phase::Discovering | Phase::Preparing => self.renew_at,
             Phase::Replicating(until) => (*until).min(self.renew_at),
-            Phase::Running if self.counts_silence() => self.renew_at.min(self.next_end()),
-            // Silence does not count now: a response or the user comes first.
+            Phase::Running if self.is_idle_timer_running() => self.renew_at.min(self.next_end()),
+            // The idle timeout is suspended while the coordinator waits for a response or for the user.
             Phase::Running => self.renew_at.min(self.keepalive_at().unwrap_or(Instant::NEVER)),
             Phase::Cleanup(cleanup) => cleanup.deadline,
             Phase::Done => return Instant::NEVER,
@@ -226,19 +229,19 @@ impl Coordinator {
         phase.min(retry)
     }
 
-    /// Returns the outcome once the job is over and all outputs are taken.
+    /// Returns the outcome once the job has finished and all outputs have been polled.
     #[must_use]
     pub fn outcome(&self) -> Option<Outcome> {
         if matches!(self.phase, Phase::Done) && self.outputs.is_empty() { self.outcome } else { None }
     }
 
-    /// Takes the response to a request. Ignores responses to cancelled requests.
+    /// Handles the response to a request. Responses to cancelled requests are ignored.
     pub fn handle_answer(&mut self, now: Instant, id: RequestId, answer: Answer) {
         let Some(purpose) = self.pending.remove(&id) else { return };
         match answer {
             Ok(response) => {
                 if matches!(purpose, Purpose::ListKeys | Purpose::ReadKey(..)) && self.failing_since.take().is_some() {
-                    self.restart_silence(now);
+                    self.restart_idle_timer(now);
                 }
                 self.handle_response(now, purpose, response);
             }
@@ -247,25 +250,26 @@ impl Coordinator {
         self.advance(now);
     }
 
-    /// Confirms that the user has been shown an event, the oldest one that was not confirmed yet.
+    /// Confirms that the oldest unconfirmed event has been shown to the user.
     pub fn told(&mut self, now: Instant) {
         self.undelivered = self.undelivered.saturating_sub(1);
         if self.undelivered > 0 {
             return;
         }
         if self.undelivered_since.take().is_some_and(|since| now.since(since) > SETTLE) {
-            self.restart_silence(now);
+            self.restart_idle_timer(now);
         }
         self.advance(now);
     }
 
-    /// Starts the count of silence again, as nodes could not be heard until now.
-    const fn restart_silence(&mut self, now: Instant) {
+    /// Restarts the idle timeouts. Called when the coordinator was unable to observe the nodes and can observe them
+    /// again.
+    const fn restart_idle_timer(&mut self, now: Instant) {
         self.quiet_since = now;
         self.listening_since = now;
     }
 
-    /// Does everything whose time has come.
+    /// Performs all work that is due: retries, the session renewal and state changes.
     pub fn handle_timeout(&mut self, now: Instant) {
         let due: Vec<Purpose> = self.retries.extract_if(.., |(at, _)| *at <= now).map(|(_, purpose)| purpose).collect();
         for purpose in due {
@@ -333,7 +337,8 @@ impl Coordinator {
             (Purpose::ListKeys, Response::KvKeys(read)) => self.handle_listing(now, read.meta.index, &read.value),
             (Purpose::ReadKey(key, consistency), Response::KvEntries(read)) => {
                 let Some(entry) = read.value.first() else {
-                    // The key was listed, so a server that does not have it may be behind.
+                    // The key appeared in a listing, so if a server does not have the key, that server may just be
+                    // lagging.
                     let is_sure = consistency == Consistency::Consistent;
                     let retry = Purpose::ReadKey(key, Consistency::Consistent);
                     return if is_sure { self.fail(now, SESSION_LOST.into()) } else { self.request_for(retry) };
@@ -375,9 +380,9 @@ impl Coordinator {
             | Purpose::DestroySession
             | Purpose::DeleteKeys => return,
         };
-        // Before the job is written, the user should learn of errors at once; and no write is repeated.
+        // Until the job is written, errors are reported to the user immediately. Writes are never retried.
         let is_permanent = match purpose {
-            // At worst the session ends, which the next listing shows.
+            // In the worst case the session expires, and the next listing detects the expiry.
             Purpose::RenewSession => !error.is_transient,
             Purpose::ListKeys | Purpose::ReadKey(..) => {
                 let since = *self.failing_since.get_or_insert(now);
@@ -391,7 +396,7 @@ impl Coordinator {
         }
     }
 
-    /// Takes all steps that are possible now.
+    /// Advances the job as far as currently possible.
     fn advance(&mut self, now: Instant) {
         if self.undelivered > 0 {
             self.undelivered_since.get_or_insert(now);
@@ -429,9 +434,9 @@ impl Coordinator {
             Err(_) => {}
         }
         if addresses_nodes && self.expected.nodes.is_empty() {
-            // For a plain job, no node is no failure, as in Consul.
+            // A plain job does not reach this check: as in Consul, it succeeds even if no node matches.
             let by_service = !(self.options.service.is_empty() && self.options.service_name.is_empty());
-            let has_filters = by_service || !self.options.node.is_empty() || self.options.selects_by_facts();
+            let has_filters = by_service || !self.options.node.is_empty() || self.options.has_catalog_filters();
             let problem = if has_filters { "matches the filters" } else { "was found" };
             let needed = if by_service { "node:read and service:read" } else { "node:read" };
             let why = format!("no live node with remote exec enabled {problem}; with ACLs, the token needs {needed}");
@@ -453,7 +458,7 @@ impl Coordinator {
         }
     }
 
-    /// Reports the expected and the skipped nodes.
+    /// Records the expected nodes, and reports the expected and skipped nodes to the user.
     fn expect(&mut self, expected: Expected, addresses_nodes: bool) {
         for (node, reason) in &expected.skipped {
             self.notify(CoordinatorEvent::Skipped(Skipped::new(node, *reason)));
@@ -469,12 +474,12 @@ impl Coordinator {
 
     fn create_session(&mut self, node: Option<String>) {
         let (mut name, checks) = match (&node, &self.agent) {
-            // The health of that node has nothing to do with this job.
+            // The remote server's health is irrelevant to this job, so the session has no checks.
             (Some(_), Some((agent, datacenter))) => (format!("Remote Exec via {agent}@{datacenter}"), Some(Vec::new())),
             _ => ("Remote Exec".to_owned(), None),
         };
         if let CommandSpec::Named { name: command, .. } = &self.command {
-            // The rule for the command allows a session of this name.
+            // The command's ACL rule permits creating a session with this name.
             name = format!("{NAMED_SESSION_PREFIX}{command}");
         }
         let nanos = i64::try_from(TTL.1.as_nanos()).unwrap_or(i64::MAX);
@@ -495,7 +500,7 @@ impl Coordinator {
         }
     }
 
-    /// Writes the job, with the inbox for its output.
+    /// Writes the job to the store. If there is an inbox for the output, the job includes it.
     fn write_job(&mut self, inbox: Option<Inbox>) {
         let Some(path) = &self.path else { return };
         let spec = Spec { order: self.command.clone(), wait: self.options.wait, inbox };
@@ -512,7 +517,7 @@ impl Coordinator {
         self.request_in_datacenter(Purpose::WriteJob, put);
     }
 
-    /// Announces the job, and begins to follow it.
+    /// Announces the job and starts tracking its progress.
     fn start(&mut self, now: Instant) {
         self.phase = Phase::Running;
         self.fired_at = now;
@@ -530,7 +535,7 @@ impl Coordinator {
         let mut event =
             Event { name: announcement.event_name(), payload: announcement.payload(), ..self.options.event() };
         if !nodes.is_empty() {
-            event.node_filter = exactly(&nodes);
+            event.node_filter = exact_match_pattern(&nodes);
         }
         self.request_in_datacenter(Purpose::FireEvent(nodes), api::event::Request::Fire(event));
     }
@@ -538,20 +543,20 @@ impl Coordinator {
     fn handle_listing(&mut self, now: Instant, index: Index, keys: &[Bytes]) {
         let Some(path) = &self.path else { return };
         let (has_job, event) = self.nodes.handle_listing(now, path, keys);
-        // An index that went backwards belongs to another history.
+        // An index that went backwards comes from a different history of the store, so start over.
         self.index = if index < self.index { Index(0) } else { index };
         if !has_job && (self.has_seen_job || !self.options.stale) {
             return self.fail(now, SESSION_LOST.into());
         }
         self.has_seen_job |= has_job;
         if index == Index(0) {
-            // A proxy has removed the index from the response. Without it, the next request would not block.
+            // A proxy has removed the index from the response. Without the index, the next request would not block.
             self.retries.push((now + RETRY_INTERVAL, Purpose::ListKeys));
         }
         self.report(now, event);
     }
 
-    /// Reports what nodes have written.
+    /// Reports the nodes' events to the user and updates the rollout.
     fn report(&mut self, now: Instant, events: Vec<CoordinatorEvent>) {
         for event in events {
             self.quiet_since = now;
@@ -574,11 +579,12 @@ impl Coordinator {
         }
     }
 
-    /// Reads new keys, starts the next nodes, and finishes the job if it is over.
+    /// Reads new keys, starts the next batch of nodes, and finishes the job if it is complete.
     fn continue_running(&mut self, now: Instant) {
         self.continue_collecting(now);
         if self.undelivered > 0 {
-            // A slow user needs no more output yet. Open requests bring little.
+            // Do not fetch more output while events are waiting to be shown to the user. The pending requests add only
+            // a little output.
             return;
         }
         while let Some(key) = self.nodes.next_key_to_read() {
@@ -587,7 +593,8 @@ impl Coordinator {
         let listing = |purpose: &Purpose| *purpose == Purpose::ListKeys;
         let is_listing = self.pending.values().any(listing) || self.retries.iter().any(|(_, purpose)| listing(purpose));
         if !is_listing && self.nodes.is_idle() {
-            // Not before everything is read: a flood of output is then listed rarely, and does not pile up here.
+            // List again only after all keys have been read. Heavy output then causes few listings and does not pile up
+            // here.
             self.request_for(Purpose::ListKeys);
         }
         self.drop_silent_nodes(now);
@@ -595,7 +602,7 @@ impl Coordinator {
         let all_ended = self.have_all_ended();
         self.settled_at = if all_ended { self.settled_at.or(Some(now + SETTLE.min(self.options.wait))) } else { None };
         let rolled_out = self.rollout.as_ref().is_none_or(Rollout::is_over);
-        if rolled_out && self.counts_silence() && now >= self.next_end() {
+        if rolled_out && self.is_idle_timer_running() && now >= self.next_end() {
             self.finish(now);
         }
     }

@@ -1,12 +1,13 @@
-//! State of every node: which of its keys are listed, read and reported.
+//! The coordinator's state for each node. It tracks whether each of the node's keys has been listed, read and reported.
 //!
-//! A listing shows which keys exist. The coordinator reads new ones, a limited number at a time, and reports them in
-//! order: the acknowledgement, the output without gaps, the exit code. Listings repeat earlier keys, but nothing is
-//! reported twice. Pieces may also arrive on the direct stream; one that arrives both ways is the same piece.
+//! A listing shows which keys exist. The coordinator reads the new keys, a limited number at a time. It reports each
+//! node's keys in order: the acknowledgement, the output without gaps, and the exit code. Listings repeat earlier keys,
+//! but nothing is reported twice. Chunks may also arrive over the direct stream. If a chunk arrives by both routes, it
+//! is reported once.
 //!
-//! Invariants: all pieces of a node below `reported` have been reported. Each other piece that was listed is in
-//! `unread`, in `reading` or in `buffered`, which also holds pieces from the direct stream. No more than [`WINDOW`]
-//! keys are being read.
+//! Invariants: All of a node's chunks below `reported` have been reported. Every other listed chunk is in `unread`,
+//! `reading` or `buffered`. `buffered` also holds chunks from the direct stream. At most [`WINDOW`] keys are being
+//! read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,55 +20,56 @@ use crate::services::exec::layout::{JobKey, JobPath, decode_exit};
 use crate::services::exec::report::{NodeStatus, Report};
 use crate::time::Instant;
 
-/// Limit of keys that are read at a time.
+/// The maximum number of keys that are read concurrently.
 const WINDOW: usize = 16;
-/// Limit of nodes. Others are ignored: no cluster is that large.
+/// The maximum number of tracked nodes, far above any real cluster size. Further nodes are ignored.
 const MAX_NODES: usize = 65_536;
 
 /// A key to read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum KeyToRead {
-    /// A piece of output.
+    /// A chunk of output.
     Output { node: String, number: u32 },
     /// An exit code.
     Exit { node: String },
 }
 
-/// State of all nodes.
+/// The state of all nodes that have responded to the job.
 #[derive(Debug, Default)]
 pub(super) struct Nodes {
     all: BTreeMap<String, Node>,
-    /// Number of keys that are being read.
+    /// The number of keys that are being read.
     reading: usize,
-    /// Number of reported pieces of nodes that use the direct stream.
+    /// The number of chunks that have been reported, counting only nodes that use the direct stream.
     acknowledged_pieces: u64,
     pub(super) acknowledged: usize,
     pub(super) completed: usize,
-    /// Number of nodes on which the command failed.
+    /// The number of nodes on which the command failed.
     pub(super) failed: usize,
 }
 
-/// State of a node that has written something.
+/// The state of a node that has responded to the job.
 #[derive(Debug)]
 struct Node {
     acknowledged: bool,
-    /// Listed pieces that are still to be read.
+    /// The chunks that have been listed but not yet read.
     unread: BTreeSet<u32>,
-    /// Pieces that are being read.
+    /// The chunks that are being read.
     reading: BTreeSet<u32>,
-    /// Pieces that wait for earlier ones.
+    /// The chunks that cannot be reported until earlier ones arrive.
     buffered: BTreeMap<u32, Bytes>,
-    /// Number of the next piece to report.
+    /// The sequence number of the next chunk to report.
     reported: u32,
-    /// Number of the next piece on the direct stream, if any has arrived there.
+    /// The sequence number that the next chunk on the direct stream should have. `None` if no chunk has arrived on that
+    /// stream.
     collected: Option<u32>,
     exit: Exit,
-    /// The details beside the exit code, if the agent wrote any.
+    /// The details that follow the exit code, if the agent wrote any.
     report: Option<Report>,
-    /// Times of the first sign of life, and of the listing that showed the exit code.
+    /// The time at which the node was first seen, and the time at which its exit key first appeared in a listing.
     first_seen: Instant,
     exit_seen: Instant,
-    /// Time of the latest sign of life.
+    /// The time of the node's most recent activity.
     last_seen: Instant,
 }
 
@@ -113,7 +115,7 @@ impl Node {
             || self.buffered.contains_key(&number)
     }
 
-    /// Keeps a piece until it can be reported, unless that has happened.
+    /// Buffers a chunk until it can be reported. Ignores a chunk that has already been reported.
     fn buffer(&mut self, number: u32, output: Bytes) {
         self.unread.remove(&number);
         if number >= self.reported && !matches!(self.exit, Exit::Reported(_)) {
@@ -123,7 +125,7 @@ impl Node {
 }
 
 impl Nodes {
-    /// Takes a listing of the job's keys. Returns whether the job itself is among them, and new events.
+    /// Handles a listing of the job's keys. Returns any new events, and whether the listing contains the `job` key.
     pub(super) fn handle_listing(
         &mut self,
         now: Instant,
@@ -164,12 +166,12 @@ impl Nodes {
         (has_job, events)
     }
 
-    /// Returns the next key to read, if there is any and the window allows it.
+    /// Returns the next key to read, or `None` if there is none or too many reads are pending.
     pub(super) fn next_key_to_read(&mut self) -> Option<KeyToRead> {
         if self.reading >= WINDOW {
             return None;
         }
-        // Nodes take turns, so that one with much output does not hold up the others.
+        // Pick the node with the fewest pending reads, so that a node with a lot of output does not starve the others.
         let name =
             self.all.iter().filter(|(_, node)| !node.unread.is_empty()).min_by_key(|(_, node)| node.reading.len());
         if let Some((name, _)) = name {
@@ -191,7 +193,7 @@ impl Nodes {
         self.reading == 0
     }
 
-    /// Takes the value of a key. Returns new events.
+    /// Handles the value read from a key and returns any new events.
     pub(super) fn handle_value(&mut self, now: Instant, key: &KeyToRead, value: &Bytes) -> Vec<CoordinatorEvent> {
         self.reading = self.reading.saturating_sub(1);
         let (KeyToRead::Output { node: name, .. } | KeyToRead::Exit { node: name }) = key;
@@ -203,7 +205,7 @@ impl Nodes {
                 node.buffer(*number, value.clone());
             }
             KeyToRead::Exit { .. } => {
-                // Any other value is no success.
+                // An unparsable exit code counts as a failure.
                 node.exit = Exit::Read(decode_exit(value).unwrap_or(crate::services::exec::layout::NOT_RUN));
                 node.report = Report::decode(value);
             }
@@ -211,7 +213,7 @@ impl Nodes {
         self.take_events(name)
     }
 
-    /// Takes a piece from the direct stream. Returns new events.
+    /// Handles a chunk from the direct stream and returns any new events.
     pub(super) fn handle_piece(&mut self, now: Instant, piece: Piece) -> Vec<CoordinatorEvent> {
         let Piece { node: name, number, output } = piece;
         if !self.all.contains_key(&name) && self.all.len() >= MAX_NODES {
@@ -224,7 +226,8 @@ impl Nodes {
         self.take_events(&name)
     }
 
-    /// Returns the progress of all nodes that use the direct stream. Pieces that were reported count as taken.
+    /// Returns the progress of all nodes that use the direct stream. The `taken` field acknowledges every chunk that
+    /// has been reported.
     pub(super) fn progress(&self) -> BTreeMap<String, Progress> {
         let collected = self.all.iter().filter_map(|(name, node)| {
             let have = node.collected?;
@@ -233,18 +236,18 @@ impl Nodes {
         collected.collect()
     }
 
-    /// Returns how many pieces [`progress`](Self::progress) acknowledges. The number only grows.
+    /// Returns the total number of chunks that [`progress`](Self::progress) acknowledges. The count never decreases.
     pub(super) const fn acknowledged_pieces(&self) -> u64 {
         self.acknowledged_pieces
     }
 
-    /// Returns the events of a node that can be reported now, in order.
+    /// Removes and returns the node's events that are ready to be reported, in order.
     fn take_events(&mut self, name: &str) -> Vec<CoordinatorEvent> {
         let Some(node) = self.all.get_mut(name) else { return Vec::new() };
         let mut events = Vec::new();
         let ended = matches!(node.exit, Exit::Read(_)) && node.unread.is_empty() && node.reading.is_empty();
         while let Some((number, output)) = node.buffered.pop_first() {
-            // After its end, a node writes no more: a gap stays one.
+            // After a node's command has exited, the gaps in its output will never be filled and can be skipped.
             if number != node.reported && !ended {
                 node.buffered.insert(number, output);
                 break;
@@ -295,12 +298,12 @@ impl Nodes {
         self.all.get(name).is_some_and(|node| node.acknowledged)
     }
 
-    /// Returns the time of a node's latest sign of life.
+    /// Returns the time of a node's most recent activity.
     pub(super) fn last_seen(&self, name: &str) -> Option<Instant> {
         self.all.get(name).map(|node| node.last_seen)
     }
 
-    /// Returns the names of the nodes that acknowledged the job and have not ended.
+    /// Returns the names of the nodes that acknowledged the job but have not finished.
     pub(super) fn unfinished(&self) -> Vec<String> {
         let open = |node: &Node| node.acknowledged && !matches!(node.exit, Exit::Reported(_));
         self.all.iter().filter(|(_, node)| open(node)).map(|(name, _)| name.clone()).collect()
@@ -353,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_piece_is_a_heartbeat() {
+    fn empty_chunk_is_a_heartbeat() {
         let (mut nodes, at) = (Nodes::default(), path());
         list(&mut nodes, &[at.ack("a"), at.output("a", 0)]);
         assert_eq!(read_all(&mut nodes, |_| Bytes::new()), [CoordinatorEvent::Heartbeat("a".into())]);
@@ -361,19 +364,19 @@ mod tests {
     }
 
     #[test]
-    fn gap_holds_up_later_pieces_until_the_end() {
+    fn gap_delays_later_chunks_until_exit() {
         let (mut nodes, at) = (Nodes::default(), path());
         list(&mut nodes, &[at.ack("a"), at.output("a", 1)]);
         assert_eq!(read_all(&mut nodes, value), []);
         list(&mut nodes, &[at.output("a", 0), at.output("a", 1)]);
         assert_eq!(read_all(&mut nodes, value).len(), 2);
         list(&mut nodes, &[at.output("a", 4), at.exit("a")]);
-        let told = read_all(&mut nodes, value);
-        assert_eq!(told.len(), 2, "{told:?}");
+        let reported_chunks = read_all(&mut nodes, value);
+        assert_eq!(reported_chunks.len(), 2, "{reported_chunks:?}");
     }
 
     #[test]
-    fn huge_piece_number_costs_nothing() {
+    fn huge_chunk_number_is_handled_cheaply() {
         let (mut nodes, at) = (Nodes::default(), path());
         list(&mut nodes, &[at.output("a", u32::MAX), at.exit("a")]);
         assert_eq!(read_all(&mut nodes, value).len(), 3, "acknowledged, written, ended");
@@ -390,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn piece_may_arrive_on_the_stream_while_it_is_read() {
+    fn chunk_may_arrive_on_the_stream_during_its_read() {
         let (mut nodes, at) = (Nodes::default(), path());
         list(&mut nodes, &[at.ack("a"), at.output("a", 0), at.output("a", 1)]);
         let (first, second) = (nodes.next_key_to_read().unwrap(), nodes.next_key_to_read().unwrap());
@@ -406,27 +409,28 @@ mod tests {
     }
 
     proptest! {
-        /// Each piece comes by way of the store, past it, or both ways; those past the store in their order.
+        /// Each chunk arrives through the store, over the direct stream, or by both routes. The direct stream delivers
+        /// its chunks in order.
         #[test]
-        fn pieces_from_both_routes_are_reported_once_and_in_order(ways in prop::collection::vec(0..3u8, 1..40), picks in prop::collection::vec(0..4u8, 300)) {
+        fn chunks_from_both_routes_are_reported_once_and_in_order(routes in prop::collection::vec(0..3u8, 1..40), picks in prop::collection::vec(0..4u8, 300)) {
             let (mut nodes, at) = (Nodes::default(), path());
-            let (mut told, mut open): (Vec<String>, Vec<KeyToRead>) = (Vec::new(), Vec::new());
+            let (mut reported_chunks, mut open): (Vec<String>, Vec<KeyToRead>) = (Vec::new(), Vec::new());
             let (mut listed, mut collected) = (0, 0);
             let mut note = |events: Vec<CoordinatorEvent>| for event in events {
                 if let CoordinatorEvent::Wrote { output, .. } = event {
-                    told.push(String::from_utf8_lossy(&output).into_owned());
+                    reported_chunks.push(String::from_utf8_lossy(&output).into_owned());
                 }
             };
             for pick in picks.into_iter().chain((0..200).map(|n| n % 4)) {
                 match pick {
-                    0 if listed < ways.len() => {
+                    0 if listed < routes.len() => {
                         listed += 1;
-                        let stored = (0..listed).filter(|n| ways[*n] != 1);
+                        let stored = (0..listed).filter(|n| routes[*n] != 1);
                         let keys: Vec<Bytes> = stored.map(|n| at.output("a", n as u32)).collect();
                         list(&mut nodes, &keys);
                     }
-                    1 if collected < ways.len() => {
-                        if ways[collected] != 0 {
+                    1 if collected < routes.len() => {
+                        if routes[collected] != 0 {
                             let output = format!("{collected}.").into();
                             note(nodes.handle_piece(Instant::ZERO, Piece { node: "a".into(), number: collected as u32, output }));
                         }
@@ -440,25 +444,26 @@ mod tests {
                     _ => {}
                 }
             }
-            let expected: Vec<String> = (0..ways.len()).map(|n| format!("{n}.")).collect();
-            prop_assert_eq!(told, expected);
+            let expected: Vec<String> = (0..routes.len()).map(|n| format!("{n}.")).collect();
+            prop_assert_eq!(reported_chunks, expected);
             prop_assert!(nodes.all["a"].buffered.is_empty() && nodes.is_idle());
         }
     }
 
     proptest! {
-        /// Listings show any part of what is there, answers come in any order: each node's output is told whole and in order.
+        /// Each node's output is reported in order and without gaps, even with partial listings and out-of-order
+        /// responses.
         #[test]
         fn output_is_reported_in_order(counts in prop::collection::vec(0u32..30, 1..4), picks in prop::collection::vec(any::<usize>(), 400)) {
             let (mut nodes, at) = (Nodes::default(), path());
             let names = ["a", "b", "c"];
             let mut shown = vec![0; counts.len()];
             let mut open: Vec<KeyToRead> = Vec::new();
-            let mut told: BTreeMap<String, Vec<String>> = BTreeMap::new();
+            let mut reported_chunks: BTreeMap<String, Vec<String>> = BTreeMap::new();
             let mut note = |events: Vec<CoordinatorEvent>| for event in events {
                 match event {
-                    CoordinatorEvent::Wrote { node, output } => told.entry(node).or_default().push(String::from_utf8_lossy(&output).into_owned()),
-                    CoordinatorEvent::Ended { node, .. } => told.entry(node).or_default().push("end".into()),
+                    CoordinatorEvent::Wrote { node, output } => reported_chunks.entry(node).or_default().push(String::from_utf8_lossy(&output).into_owned()),
+                    CoordinatorEvent::Ended { node, .. } => reported_chunks.entry(node).or_default().push("end".into()),
                     _ => {}
                 }
             };
@@ -484,9 +489,9 @@ mod tests {
                 }
             }
             for (which, name) in names.iter().enumerate().take(counts.len()) {
-                let told = told.get(*name).cloned().unwrap_or_default();
+                let reported_chunks = reported_chunks.get(*name).cloned().unwrap_or_default();
                 let expected: Vec<String> = (0..counts[which]).map(|n| format!("{n}.")).chain(["end".to_owned()]).collect();
-                prop_assert!(expected.starts_with(&told), "{told:?}");
+                prop_assert!(expected.starts_with(&reported_chunks), "{reported_chunks:?}");
             }
         }
     }

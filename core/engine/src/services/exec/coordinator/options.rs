@@ -1,4 +1,4 @@
-//! Options of a job, and their validation.
+//! The options of a job and their validation.
 
 use std::collections::BTreeMap;
 
@@ -10,56 +10,59 @@ use crate::services::event::Audience;
 use crate::services::exec::layout::{CommandSpec, DEFAULT_PREFIX, Extensions, HealthGate, JobPath};
 use crate::time::Duration;
 
-/// Default of [`Options::wait`].
+/// The default value of [`Options::wait`].
 pub const DEFAULT_WAIT: Duration = Duration::from_secs(2);
-/// Default of [`Options::wait_repl`].
+/// The default value of [`Options::wait_repl`].
 pub const DEFAULT_WAIT_REPL: Duration = Duration::from_millis(200);
 /// The usual value of [`Options::wait_healthy`].
 pub const DEFAULT_HEALTH_WAIT: Duration = Duration::from_secs(120);
-/// Limit for all times of a job. Longer times are taken for mistakes.
+/// The upper limit for all of a job's durations. A longer duration is assumed to be a mistake.
 pub const LONGEST_WAIT: Duration = Duration::from_secs(86_400);
 
-/// Options of a job.
+/// The options of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// Prefix of the job's keys.
+    /// The prefix of the job's keys.
     pub prefix: String,
-    /// Regular expression for the names of the nodes that run the command; empty for all.
+    /// A regular expression that a node's name must match. An empty string matches all nodes.
     pub node: String,
-    /// Regular expression for services: only nodes with a matching one run the command; empty for all.
+    /// A regular expression for services. A node is selected only if one of its services matches. An empty string
+    /// matches all nodes.
     pub service: String,
-    /// With `service` or `service_name`: regular expression for a tag of that service; empty for all.
+    /// A regular expression for tags. The selected service must have a matching tag. Requires `service` or
+    /// `service_name`. An empty string disables this filter.
     pub tag: String,
-    /// Time of silence after which the job counts as over; twice as long while some node is known to be running the
-    /// command. Agents learn it from the job, and send heartbeats at this interval.
+    /// The job's idle timeout. The job ends if no node shows activity for this long. The timeout doubles while any node
+    /// is known to be running the command. Agents read this value from the job and use it as their heartbeat interval.
     pub wait: Duration,
-    /// Time between writing the job and announcing it, so that agents find the job on whichever server they ask.
+    /// The delay between writing the job and announcing it, which gives the job time to replicate to all servers.
     pub wait_repl: Duration,
-    /// Datacenter in which the job runs; that of the coordinator's agent if absent.
+    /// The datacenter in which the job runs. Defaults to the datacenter of the coordinator's agent.
     pub datacenter: Option<String>,
-    /// Token of all requests; that of the coordinator's agent if absent.
+    /// The ACL token for all requests. Defaults to the token of the coordinator's agent.
     pub token: Option<String>,
     /// Whether any server may answer reads of the store.
     pub stale: bool,
-    /// Limit of nodes that run the command at a time; all of them if absent.
+    /// The maximum number of nodes that run the command concurrently, or `None` for no limit.
     pub max_parallel: Option<usize>,
-    /// Nodes that run the command first. The others follow only if it succeeds there.
+    /// The number of canaries, which are the nodes that run the command first. The other nodes start only if all
+    /// canaries succeed.
     pub canary: Option<Canary>,
-    /// The exact name of a service that the nodes must have; empty for all nodes.
+    /// The exact name of a service that the nodes must have. An empty string matches all nodes.
     pub service_name: String,
     /// Metadata that the nodes must have.
     pub node_meta: BTreeMap<String, String>,
-    /// A filter expression; empty for all nodes. It applies to the entries of `/v1/health/service/<name>` if `service_name` is
-    /// set, and to those of `/v1/catalog/nodes` otherwise.
+    /// A filter expression, or an empty string to match all nodes. The expression applies to the entries of
+    /// `/v1/health/service/<name>` if `service_name` is set, and to those of `/v1/catalog/nodes` otherwise.
     pub filter: String,
-    /// Whether the coordinator only lists the nodes, and writes nothing.
+    /// Whether the coordinator only lists the nodes, without running the command or writing anything.
     pub dry_run: bool,
-    /// The time after which each agent ends the command.
+    /// The command's timeout. Each agent terminates the command once it has run for this long.
     pub timeout: Option<Duration>,
-    /// The longest time that each node waits after the command for `service_name` to be healthy. A node succeeds only if the
-    /// service is healthy by then. With this option, `max_parallel` defaults to 1.
+    /// The maximum time to wait for `service_name` to become healthy. Each node starts to wait when its command ends,
+    /// and succeeds only if the service becomes healthy in time. With this option, `max_parallel` defaults to 1.
     pub wait_healthy: Option<Duration>,
-    /// The number of failed nodes that do not stop a rollout. A failed canary always stops it.
+    /// The number of node failures that a rollout tolerates. A failed canary always stops the rollout.
     pub max_failures: usize,
 }
 
@@ -88,7 +91,7 @@ impl Default for Options {
     }
 }
 
-/// Number of nodes that run the command first.
+/// The number of canaries, which are the nodes that run the command first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Canary {
     /// An absolute number.
@@ -98,7 +101,7 @@ pub enum Canary {
 }
 
 impl Canary {
-    /// Parses `3` or `10%`.
+    /// Parses a count such as `3` or a percentage such as `10%`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         match text.strip_suffix('%') {
@@ -107,7 +110,7 @@ impl Canary {
         }
     }
 
-    /// Returns the number of nodes out of `all`.
+    /// Returns the number of canaries for a job with `all` nodes.
     #[must_use]
     pub fn of(self, all: usize) -> usize {
         match self {
@@ -117,24 +120,24 @@ impl Canary {
     }
 }
 
-/// The reason why a job is refused. The texts are those of Consul's command.
+/// The reason why a job's options are rejected. The messages match those of `consul exec`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OptionsError {
     /// The command is empty.
     #[error("Must specify a command to execute")]
     NoCommand,
-    /// There is a filter for tags, but none for services.
+    /// A tag filter was given without a service filter.
     #[error("Cannot provide tag filter without service filter.")]
     TagAlone,
-    /// A filter is no regular expression.
+    /// A filter is not a valid regular expression.
     #[error("Failed to compile {which} filter regexp: {why}")]
     Filter {
-        /// The filter.
+        /// The invalid filter.
         which: EventFilter,
-        /// The error, in Go's words.
+        /// The error message, worded as in Go's `regexp` package.
         why: String,
     },
-    /// A time is longer than [`LONGEST_WAIT`].
+    /// A duration exceeds [`LONGEST_WAIT`].
     #[error("{0} must not exceed 24h")]
     TooLong(&'static str),
     /// `max_parallel` is zero.
@@ -148,13 +151,13 @@ pub enum OptionsError {
 impl Options {
     /// Validates the options together with the command.
     pub(super) fn check(&self, command: &CommandSpec) -> Result<(), OptionsError> {
-        let nothing = match command {
+        let is_empty_command = match command {
             CommandSpec::Command(line) => line.is_empty(),
             CommandSpec::Program(words) => words.first().is_none_or(String::is_empty),
             CommandSpec::Script(bytes) => bytes.is_empty(),
             CommandSpec::Named { name, .. } => name.is_empty(),
         };
-        if nothing {
+        if is_empty_command {
             return Err(OptionsError::NoCommand);
         }
         self.audience()?;
@@ -198,28 +201,30 @@ impl Options {
         }
     }
 
-    /// Returns the fields of the job that older agents ignore. `details` asks the agents for the details of their results.
+    /// Returns the job's extension fields, which older agents ignore. If `details` is set, the job asks the agents for
+    /// the details of their results.
     pub(super) fn extensions(&self, details: bool) -> Extensions {
         let health = self.wait_healthy.map(|limit| HealthGate { service: self.service_name.clone(), limit });
         Extensions { details, timeout: self.timeout, health }
     }
 
-    /// Returns whether only agents with protocol 10 can run the job.
+    /// Returns whether the job requires agents with protocol 10 or later.
     pub(super) const fn needs_new_agents(&self, command: &CommandSpec) -> bool {
         matches!(command, CommandSpec::Named { .. }) || self.timeout.is_some() || self.wait_healthy.is_some()
     }
 
-    /// Returns whether the job selects nodes by facts that only the catalog has.
-    pub(super) fn selects_by_facts(&self) -> bool {
+    /// Returns whether the job selects nodes through the catalog: by service name, node metadata or a filter
+    /// expression.
+    pub(super) fn has_catalog_filters(&self) -> bool {
         !(self.service_name.is_empty() && self.node_meta.is_empty() && self.filter.is_empty())
     }
 
-    /// Returns whether the events of the job address the nodes by name.
+    /// Returns whether the job's events select their target nodes by name.
     pub(super) fn addresses_nodes(&self, command: &CommandSpec) -> bool {
-        self.is_rolling() || self.selects_by_facts() || self.needs_new_agents(command)
+        self.is_rolling() || self.has_catalog_filters() || self.needs_new_agents(command)
     }
 
-    /// Returns the nodes that match the filters.
+    /// Compiles the job's node, service and tag filters.
     pub(super) fn audience(&self) -> Result<Audience, OptionsError> {
         Audience::of(&self.event()).map_err(|error| match error {
             Error::InvalidEventFilter { which, why } => OptionsError::Filter { which, why },
@@ -227,18 +232,18 @@ impl Options {
         })
     }
 
-    /// Returns an event that addresses all nodes that match the filters.
+    /// Returns an event that targets every node matching the filters.
     pub(super) fn event(&self) -> Event {
         Event {
             node_filter: self.node.clone(),
             service_filter: self.service.clone(),
-            // The tags of a service that is selected by name are matched in the catalog.
+            // If the service is selected by name, its tags are matched in the catalog instead.
             tag_filter: if self.service_name.is_empty() { self.tag.clone() } else { String::new() },
             ..Event::default()
         }
     }
 
-    /// Returns whether nodes start one after another.
+    /// Returns whether the job is a rollout, in which the nodes start in batches.
     pub(super) const fn is_rolling(&self) -> bool {
         self.max_parallel.is_some() || self.canary.is_some() || self.wait_healthy.is_some()
     }
@@ -260,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn contradictory_options_are_refused() {
+    fn contradictory_options_are_rejected() {
         let named = CommandSpec::Named { name: "restart".to_owned(), params: BTreeMap::new() };
         let shell = CommandSpec::Command("uptime".to_owned());
         let base = Options::default;
@@ -277,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_options_are_refused_in_consuls_words() {
+    fn invalid_options_are_rejected_with_consul_messages() {
         let refused = |command: CommandSpec, change: &dyn Fn(&mut Options)| {
             let mut options = Options::default();
             change(&mut options);

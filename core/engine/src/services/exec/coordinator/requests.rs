@@ -1,4 +1,4 @@
-//! Requests of the coordinator.
+//! Builds the coordinator's requests and queues them for the driver.
 
 use bytes::Bytes;
 
@@ -7,7 +7,7 @@ use super::{Coordinator, LISTING_WAIT, Output, Purpose, RequestId};
 use crate::api::{self, Call, ReadOptions, Request};
 
 impl Coordinator {
-    /// Makes the request for a purpose, or repeats it. Does nothing for purposes whose requests are made only once.
+    /// Sends or resends the request for `purpose`. Does nothing for the kinds of request that are never repeated.
     pub(super) fn request_for(&mut self, purpose: Purpose) {
         let Some(path) = &self.path else { return };
         let id = path.session().to_string();

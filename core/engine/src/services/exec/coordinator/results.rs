@@ -1,4 +1,4 @@
-//! The result of a job for each node that it addressed, and the nodes that it skipped.
+//! The per-node results of a job, and the records of skipped nodes.
 
 use std::fmt;
 
@@ -11,14 +11,14 @@ use crate::time::Duration;
 pub struct NodeResult {
     /// The name of the node.
     pub node: String,
-    /// The way in which the job ended.
+    /// The outcome of the job on this node.
     pub status: NodeStatus,
     /// The exit code, if the node reported one.
     pub code: Option<i32>,
-    /// The cause of a failure. It is empty if the exit code is the only cause known.
+    /// The cause of a failure. Empty if nothing is known beyond the exit code.
     pub reason: String,
-    /// The run time of the command. If the agent does not report it, this is the time that the coordinator measured
-    /// between the acknowledgement and the exit code.
+    /// The run time of the command. If the agent does not report it, the coordinator measures the time from the node's
+    /// acknowledgement to its exit code.
     pub took: Option<Duration>,
 }
 
@@ -43,7 +43,7 @@ impl NodeResult {
 pub struct Skipped {
     /// The name of the node.
     pub node: String,
-    /// The reason.
+    /// The reason why the node was skipped.
     pub reason: SkipReason,
 }
 
@@ -59,7 +59,7 @@ impl Skipped {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SkipReason {
-    /// Gossip has declared the member failed.
+    /// Gossip has marked the member as failed.
     Down,
     /// The member is leaving the cluster.
     Leaving,
@@ -67,16 +67,16 @@ pub enum SkipReason {
     Disabled,
     /// The agent does not support a feature of the job.
     Unable,
-    /// The node is in the catalog, but is not a member.
+    /// The node is in the catalog but is not a gossip member.
     NoAgent,
-    /// The agent did not answer, and does not advertise whether it takes part in remote execution.
+    /// The agent did not respond, and does not advertise whether it has remote execution enabled.
     NoAnswer,
     /// The rollout stopped before it reached the node.
     RolloutStopped,
 }
 
 impl SkipReason {
-    /// Returns the name of the reason, as JSON output has it.
+    /// Returns the name of the reason, as used in JSON output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -97,10 +97,10 @@ impl fmt::Display for SkipReason {
             Self::Down => "the agent is down",
             Self::Leaving => "the agent is leaving the cluster",
             Self::Disabled => "remote exec is disabled on the agent (disable_remote_exec)",
-            Self::Unable => "the agent is too old for named commands, timeouts and health gates",
+            Self::Unable => "the agent is too old to support named commands, timeouts or waiting for a healthy service",
             Self::NoAgent => "the node has no agent in the cluster",
-            Self::NoAnswer => "the agent did not answer: it may have remote exec disabled, or no token",
-            Self::RolloutStopped => "the rollout stopped before this node",
+            Self::NoAnswer => "the agent did not respond: it may have remote exec disabled, or may have no ACL token",
+            Self::RolloutStopped => "the rollout stopped before it reached this node",
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Rollout: starts the command on some nodes at a time, and stops when it fails on too many.
+//! Rollouts, in which the coordinator starts the command on a few nodes at a time and stops if too many fail.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
@@ -6,25 +6,25 @@ use std::fmt::Write as _;
 use super::options::{Canary, Options};
 use crate::time::Instant;
 
-/// Limit for the names of nodes in one event. With everything else that the event carries, they have to fit into the
-/// 512 bytes of Consul's events.
+/// The maximum total length of the node names in one event. The whole event, including these names, must fit within
+/// Consul's limit of 512 bytes.
 const NAMES_BYTES: usize = 200;
 
-/// Progress of a rollout.
+/// The state of a rollout.
 #[derive(Debug)]
 pub(super) struct Rollout {
     waiting: VecDeque<String>,
-    /// Nodes that were started and have not ended, with the time when they were started.
+    /// The nodes that have started but not finished, with their start times.
     running: BTreeMap<String, Instant>,
-    /// Nodes that were counted as failed because they were silent, and whose command may still be running.
-    given_up: BTreeSet<String>,
-    /// Limit of nodes that run the command at a time.
+    /// The nodes that timed out and were counted as failed. Their commands may still be running.
+    timed_out: BTreeSet<String>,
+    /// The maximum number of nodes that run the command concurrently.
     parallel: usize,
-    /// Number of canaries that still have to succeed before the other nodes start.
+    /// The number of canaries that have yet to succeed. The other nodes start only when this number is zero.
     canaries: usize,
-    /// Number of canaries that have not been started.
+    /// The number of canaries that have not been started.
     canaries_waiting: usize,
-    /// Number of further failures that do not stop the rollout.
+    /// The number of additional failures that the rollout can still tolerate.
     tolerated_failures: usize,
     stopped: bool,
     max_name_bytes: usize,
@@ -40,14 +40,15 @@ impl Rollout {
             canaries_waiting: canaries,
             waiting,
             running: BTreeMap::new(),
-            given_up: BTreeSet::new(),
+            timed_out: BTreeSet::new(),
             tolerated_failures: options.max_failures,
             stopped: false,
             max_name_bytes: NAMES_BYTES.saturating_sub(options.service.len() + options.tag.len()),
         }
     }
 
-    /// Returns the nodes to start now, as many as fit into one event. Call this until it returns none.
+    /// Returns the next batch of nodes to start. A batch has only as many nodes as fit in one event, so call this until
+    /// it returns an empty list.
     pub(super) fn next_batch(&mut self, now: Instant) -> Vec<String> {
         if self.stopped {
             return Vec::new();
@@ -77,28 +78,28 @@ impl Rollout {
         }
     }
 
-    /// Returns the running nodes with the time when they were started.
+    /// Returns the running nodes with their start times.
     pub(super) fn running(&self) -> impl Iterator<Item = (&String, Instant)> {
         self.running.iter().map(|(name, started_at)| (name, *started_at))
     }
 
-    /// Counts a silent node as failed and frees its slot. Returns whether that stops the rollout.
+    /// Marks a timed-out node as failed and frees its slot. Returns whether this failure stops the rollout.
     pub(super) fn give_up(&mut self, name: &str) -> bool {
         let stops = self.handle_end(name, false);
-        self.given_up.insert(name.to_owned());
+        self.timed_out.insert(name.to_owned());
         stops
     }
 
-    /// Records that a node is running the command. If it was given up, it occupies a slot again and the job waits for it.
+    /// Records activity from a node. If the node had timed out, it occupies a slot again and the job waits for it.
     pub(super) fn handle_activity(&mut self, name: &str, now: Instant) {
-        if self.given_up.contains(name) {
+        if self.timed_out.contains(name) {
             self.running.entry(name.to_owned()).or_insert(now);
         }
     }
 
-    /// Takes the end of the command on a node. Returns whether that stops the rollout.
+    /// Records that the command ended on a node. Returns whether this stops the rollout.
     pub(super) fn handle_end(&mut self, name: &str, success: bool) -> bool {
-        let is_counted = self.given_up.remove(name);
+        let is_counted = self.timed_out.remove(name);
         if self.running.remove(name).is_none() || is_counted {
             return false;
         }
@@ -106,7 +107,7 @@ impl Rollout {
             self.canaries = self.canaries.saturating_sub(1);
             return false;
         }
-        // While canaries are left, only canaries run.
+        // Until all canaries have succeeded, only canaries run, and their failures are never tolerated.
         if self.canaries == 0 && self.tolerated_failures > 0 {
             self.tolerated_failures -= 1;
             return false;
@@ -116,7 +117,7 @@ impl Rollout {
         stops_others
     }
 
-    /// Returns whether no node is running and no further one will start.
+    /// Returns whether no node is running and no more will start.
     pub(super) fn is_over(&self) -> bool {
         self.running.is_empty() && (self.stopped || self.waiting.is_empty())
     }
@@ -128,7 +129,7 @@ impl Rollout {
 }
 
 /// Returns a regular expression that matches exactly these names.
-pub(super) fn exactly(names: &[String]) -> String {
+pub(super) fn exact_match_pattern(names: &[String]) -> String {
     let names: Vec<String> = names.iter().map(|name| quoted(name)).collect();
     match &names[..] {
         [name] => format!("^{name}$"),
@@ -138,11 +139,11 @@ pub(super) fn exactly(names: &[String]) -> String {
 
 fn quoted(name: &str) -> String {
     let mut quoted = String::with_capacity(name.len());
-    for sign in name.chars() {
-        if "\\.+*?()|[]{}^$".contains(sign) {
+    for character in name.chars() {
+        if "\\.+*?()|[]{}^$".contains(character) {
             quoted.push('\\');
         }
-        let _ = quoted.write_char(sign);
+        let _ = quoted.write_char(character);
     }
     quoted
 }
@@ -163,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn rollout_keeps_to_its_limit_and_stops_on_failure() {
+    fn rollout_respects_its_limit_and_stops_on_failure() {
         let mut rollout = rollout(5, Some(2), None);
         assert_eq!(rollout.next_batch(Instant::ZERO), ["node-000", "node-001"]);
         assert!(rollout.next_batch(Instant::ZERO).is_empty());
@@ -210,7 +211,7 @@ mod tests {
             if names.is_empty() {
                 break;
             }
-            assert!(exactly(&names).len() <= NAMES_BYTES + 4);
+            assert!(exact_match_pattern(&names).len() <= NAMES_BYTES + 4);
             started_at.extend(names);
             events += 1;
         }
@@ -219,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn long_name_has_an_event_of_its_own() {
+    fn long_name_gets_a_separate_event() {
         let long = "x".repeat(500);
         let mut rollout = Rollout::new([long.clone(), "y".to_owned()], &Options::default());
         assert_eq!(rollout.next_batch(Instant::ZERO), [long]);
@@ -229,7 +230,7 @@ mod tests {
     proptest! {
         #[test]
         fn expression_matches_exactly_the_names(names in prop::collection::vec("[ -~]{1,12}", 1..5), other in "[ -~]{1,12}") {
-            let expression = pattern::compile(&exactly(&names)).unwrap();
+            let expression = pattern::compile(&exact_match_pattern(&names)).unwrap();
             for name in &names {
                 prop_assert!(expression.is_match(name.as_bytes()));
             }

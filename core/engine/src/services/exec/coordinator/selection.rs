@@ -1,4 +1,4 @@
-//! Selection of nodes by facts in the catalog: the name of a service, node metadata, and a filter expression.
+//! Selects nodes through the catalog, by service name, node metadata or a filter expression.
 //!
 //! Events cannot carry these filters. The coordinator evaluates them with one catalog read, and addresses the nodes by name.
 
@@ -15,14 +15,14 @@ use crate::services::event::pattern;
 #[derive(Debug)]
 pub(super) struct Selection {
     pub(super) request: Request,
-    /// The pattern that a tag of the selected service must match.
+    /// The tag filter. One of the selected service's tags must match this pattern.
     tag: Option<Regex>,
 }
 
 impl Selection {
-    /// Returns the selection of a job, or `None` if the job does not select by facts. Fails if a filter is invalid.
+    /// Returns the selection for a job, or `None` if the job has no catalog filters. Fails if a filter is invalid.
     pub(super) fn of(options: &Options, read: ReadOptions) -> Result<Option<Self>, OptionsError> {
-        if !options.selects_by_facts() {
+        if !options.has_catalog_filters() {
             return Ok(None);
         }
         let filter = catalog::Filter { node_meta: options.node_meta.clone(), ..catalog::Filter::default() };

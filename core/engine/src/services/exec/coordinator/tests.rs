@@ -1,4 +1,5 @@
-//! Tests of whole jobs. The cluster is a map of keys and a schedule of what the nodes do.
+//! Tests that run the coordinator through whole jobs. The cluster is simulated by a key-value map and a schedule of
+//! node actions.
 
 use std::collections::BTreeMap;
 
@@ -18,12 +19,12 @@ use crate::services::exec::layout::encode_exit;
 mod direct;
 mod expected;
 
-/// What a node does after an event has announced the job. Each action has a delay in milliseconds.
+/// An action that a node performs after the job is announced. Tests pair each action with a delay in milliseconds.
 #[derive(Clone)]
 enum Action {
     Acknowledge,
     Write(u32, &'static str),
-    /// Sends a piece on the direct stream.
+    /// Sends a chunk over the direct stream.
     Send(u32, &'static str),
     Exit(i32),
 }
@@ -32,13 +33,13 @@ struct World {
     now: Instant,
     coordinator: Coordinator,
     members: Vec<&'static str>,
-    /// Members that say whether they take part in remote execution.
-    take_part: BTreeMap<&'static str, bool>,
-    /// Number of members that the agent reports.
+    /// Whether each member has remote execution enabled. Members that advertise nothing have no entry.
+    exec_tags: BTreeMap<&'static str, bool>,
+    /// The member count that the agent reports.
     counted: usize,
-    /// Datacenter that decides about tokens; empty without access control.
+    /// The ACL datacenter, or an empty string if access control is disabled.
     acl_datacenter: &'static str,
-    /// Members whose services the token may not read.
+    /// The members whose services the token may not read.
     hidden: Vec<&'static str>,
     keys: BTreeMap<Bytes, Bytes>,
     index: u64,
@@ -49,23 +50,25 @@ struct World {
     fired: Vec<(Instant, String)>,
     events: Vec<CoordinatorEvent>,
     renewed: usize,
-    /// Requests whose debug form contains this text fail, with a transient error or not.
+    /// An injected failure. A request fails if its debug output contains this text. If the flag is set, the error is
+    /// transient.
     failing: Option<(&'static str, bool)>,
     ended: Option<Instant>,
     /// Whether the coordinator's agent can collect output.
     collects: bool,
-    /// Collected pieces by node.
+    /// The collected chunks of each node.
     collected: BTreeMap<&'static str, Vec<(u32, Bytes)>>,
-    asking: Option<(RequestId, BTreeMap<String, Progress>)>,
-    /// Progress of the coordinator at each of its requests.
+    pending_collect: Option<(RequestId, BTreeMap<String, Progress>)>,
+    /// The progress that the coordinator reported in each `Collect` request.
     progress: Vec<(Instant, BTreeMap<String, Progress>)>,
     /// Whether the user has stopped reading.
     slow: bool,
     undelivered: usize,
-    /// Whether listings lack their index.
+    /// Whether listing responses omit the index.
     no_index: bool,
     listings: usize,
-    /// Whether the next request to fire an event goes to `held` instead of being answered.
+    /// Whether to delay the next request that fires an event. If so, the request is stored in `held` and is not
+    /// answered.
     holds_event: bool,
     held: Option<(RequestId, Call)>,
 }
@@ -84,7 +87,7 @@ impl World {
             now: Instant::ZERO,
             coordinator,
             members: vec!["a", "b"],
-            take_part: BTreeMap::new(),
+            exec_tags: BTreeMap::new(),
             counted: 2,
             acl_datacenter: "",
             hidden: Vec::new(),
@@ -101,7 +104,7 @@ impl World {
             ended: None,
             collects: false,
             collected: BTreeMap::new(),
-            asking: None,
+            pending_collect: None,
             progress: Vec::new(),
             slow: false,
             undelivered: 0,
@@ -112,18 +115,19 @@ impl World {
         }
     }
 
-    /// Lets a node do this after it has learned of the job.
+    /// Adds a node that performs these actions after the job is announced.
     fn node(mut self, name: &'static str, action: &[(u64, Action)]) -> Self {
         self.agents.insert(name, action.to_vec());
         self
     }
 
-    /// Adds a node that acknowledges at once, writes a line, and ends after so many milliseconds.
+    /// Adds a node that acknowledges the job promptly. After `after` milliseconds, the node writes a line and exits
+    /// with `code`.
     fn plain(self, name: &'static str, after: u64, code: i32) -> Self {
         self.node(name, &[(10, Action::Acknowledge), (after, Action::Write(0, "out\n")), (after, Action::Exit(code))])
     }
 
-    /// Runs until the job is over or it is `until`.
+    /// Runs until the job ends or the clock reaches `until`.
     fn run_until(&mut self, until: Instant) {
         loop {
             while let Some(output) = self.coordinator.poll_output() {
@@ -151,7 +155,8 @@ impl World {
             }
             assert!(self.now <= until, "time stands still");
             if next <= self.now && scheduled > self.now {
-                // It wants to be woken at once: it must not want that again and again.
+                // The coordinator's timeout is already due. Advance the clock so that the loop cannot spin at one
+                // instant.
                 self.now = self.now + Duration::from_nanos(1);
             }
             self.now = self.now.max(next);
@@ -226,7 +231,7 @@ impl World {
         let response = match &call.request {
             Request::Agent(agent::Request::AgentInfo) => self.agent_info(),
             Request::Agent(agent::Request::Members { .. }) => {
-                Response::Members(self.members.iter().map(|name| member(name, self.take_part.get(name))).collect())
+                Response::Members(self.members.iter().map(|name| member(name, self.exec_tags.get(name))).collect())
             }
             Request::Catalog(catalog::Request::Node { name, .. }) => {
                 let node = catalog::Node { name: name.clone(), ..Default::default() };
@@ -296,7 +301,7 @@ impl World {
                 if wait.is_some_and(|wait| wait < Duration::from_secs(1)) {
                     return self.coordinator.handle_answer(self.now, id, Ok(Response::Collected(Vec::new())));
                 }
-                if let Some((before, _)) = self.asking.replace((id, progress.clone())) {
+                if let Some((before, _)) = self.pending_collect.replace((id, progress.clone())) {
                     self.coordinator.handle_answer(self.now, before, Ok(Response::Collected(Vec::new())));
                 }
                 return self.answer_collecting();
@@ -318,14 +323,14 @@ impl World {
     }
 
     fn answer_collecting(&mut self) {
-        let Some((id, progress)) = self.asking.take() else { return };
+        let Some((id, progress)) = self.pending_collect.take() else { return };
         let all = self.collected.iter().flat_map(|(node, pieces)| pieces.iter().map(move |piece| (node, piece)));
         let new = all.filter(|(node, (number, _))| progress.get(**node).is_none_or(|known| *number >= known.have));
         let pieces: Vec<Piece> = new
             .map(|(node, (number, output))| Piece { node: (*node).to_owned(), number: *number, output: output.clone() })
             .collect();
         if pieces.is_empty() {
-            self.asking = Some((id, progress));
+            self.pending_collect = Some((id, progress));
         } else {
             self.coordinator.handle_answer(self.now, id, Ok(Response::Collected(pieces)));
         }
@@ -418,7 +423,7 @@ fn job_ends_with_the_last_expected_node() {
 }
 
 #[test]
-fn job_ends_after_silence_if_others_may_answer() {
+fn job_ends_after_idle_timeout_if_more_nodes_may_respond() {
     let mut world = World::new("uptime", Options::default()).plain("a", 50, 3);
     world.counted = 7;
     let world = world.run();
@@ -428,7 +433,7 @@ fn job_ends_after_silence_if_others_may_answer() {
 }
 
 #[test]
-fn silence_lasts_twice_as_long_while_a_node_is_running() {
+fn idle_timeout_doubles_while_a_node_is_running() {
     let world = World::new("uptime", Options::default())
         .node("a", &[(10, Action::Acknowledge), (3500, Action::Write(0, "")), (4000, Action::Write(1, "x"))])
         .run();
@@ -439,12 +444,13 @@ fn silence_lasts_twice_as_long_while_a_node_is_running() {
     assert_eq!(world.coordinator.outcome(), Some(Outcome::Unsuccessful));
 }
 
-/// A node that takes part must answer, and one that does not is not waited for. Agents of Consul say neither.
+/// If a node advertises remote execution, it must respond. If a node has remote execution disabled, the coordinator
+/// does not wait for it. Consul agents advertise neither state.
 #[test]
-fn silence_of_a_node_that_takes_part_is_a_failure() {
+fn unresponsive_node_with_exec_enabled_is_a_failure() {
     let run = |b| {
         let mut world = World::new("uptime", Options::default()).plain("a", 50, 0);
-        world.take_part = [("a", true)].into_iter().chain(b).collect();
+        world.exec_tags = [("a", true)].into_iter().chain(b).collect();
         world.run()
     };
     for (b, outcome, ended) in [(Some(("b", true)), Outcome::Unsuccessful, 2_250), (None, Outcome::Success, 2_250)] {
@@ -462,7 +468,7 @@ fn silence_of_a_node_that_takes_part_is_a_failure() {
 }
 
 #[test]
-fn unexpected_node_is_followed_to_its_end() {
+fn unexpected_node_is_tracked_until_it_finishes() {
     let mut world = World::new("uptime", Options::default()).plain("a", 50, 0).plain("late", 900, 0);
     world.members = vec!["a"];
     world.counted = 1;
@@ -472,7 +478,7 @@ fn unexpected_node_is_followed_to_its_end() {
 }
 
 #[test]
-fn job_without_matching_nodes_ends_after_silence() {
+fn job_without_matching_nodes_ends_after_idle_timeout() {
     let world = World::new("uptime", Options { node: "nosuch".into(), ..Options::default() }).run();
     assert_eq!(ms(world.ended), 2200);
     assert_eq!((world.summary().acknowledged, world.coordinator.outcome()), (0, Some(Outcome::Success)));
@@ -502,7 +508,7 @@ fn interruption_cleans_up() {
 #[test]
 fn interruption_destroys_a_session_that_is_being_created() {
     let mut world = World::new("uptime", Options::default());
-    // The answer to who is asked, and to who is there, come at once; the session's is held back.
+    // Answer the agent info and member requests immediately, but hold back the request that creates the session.
     let id = loop {
         match world.coordinator.poll_output().unwrap() {
             Output::Request { id, call } if matches!(call.request, Request::Session(Session::Create(_))) => break id,
@@ -519,7 +525,7 @@ fn interruption_destroys_a_session_that_is_being_created() {
 }
 
 #[test]
-fn errors_read_as_consuls_and_lead_to_cleanup() {
+fn errors_match_consul_and_trigger_cleanup() {
     for (what, text) in [
         ("AgentInfo", "Error querying Consul agent: it is broken"),
         ("Create", "Failed to create session: it is broken"),
@@ -557,7 +563,7 @@ fn failed_lookup_stops_only_rollouts() {
 }
 
 #[test]
-fn transient_error_is_waited_out() {
+fn transient_error_is_retried() {
     let mut world = World::new("uptime", Options::default()).plain("a", 50, 0).plain("b", 50, 0);
     world.run_until(Instant::from_millis(205));
     world.failing = Some(("Kv(", true));
@@ -569,7 +575,7 @@ fn transient_error_is_waited_out() {
 }
 
 #[test]
-fn lasting_error_fails_the_job() {
+fn persistent_error_fails_the_job() {
     let mut world = World::new("uptime", Options::default()).plain("a", 9000, 0);
     world.run_until(Instant::from_millis(300));
     world.failing = Some(("Keys", true));
@@ -634,7 +640,7 @@ fn failed_canary_stops_the_rollout() {
     }
 }
 
-/// The last node of a rollout may say nothing, or answer late.
+/// The last node of a rollout may never respond, or may respond late.
 #[test]
 fn silent_node_fails_a_rollout() {
     let options = || Options { max_parallel: Some(2), ..Options::default() };
@@ -650,7 +656,7 @@ fn silent_node_fails_a_rollout() {
 }
 
 #[test]
-fn rollout_waits_for_a_node_that_acknowledges_after_it_was_given_up() {
+fn rollout_waits_for_a_node_that_acknowledges_after_timing_out() {
     let options = Options { max_parallel: Some(2), ..Options::default() };
     let late = [(2500, Action::Acknowledge), (5000, Action::Exit(0))];
     let world = World::new("uptime", options).plain("a", 3000, 0).node("b", &late).run();
@@ -671,7 +677,7 @@ fn slow_event_request_does_not_stop_a_rollout() {
 }
 
 #[test]
-fn listing_without_an_index_is_repeated_slowly() {
+fn listing_without_an_index_is_retried_after_a_delay() {
     let mut world = World::new("uptime", Options::default()).plain("a", 3_000, 0);
     world.no_index = true;
     world.run_until(Instant::from_millis(2_900));

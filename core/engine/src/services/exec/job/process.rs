@@ -1,4 +1,4 @@
-//! The command of a job: its start, its timeout, its exit, and the wait for a healthy service after the exit.
+//! Manages a job's command: its start, timeout and exit, and the health gate that follows the exit.
 
 use super::{Job, JobContext, JobStage, ProcessState};
 use crate::duration;
@@ -9,19 +9,20 @@ use crate::services::exec::report::{NodeStatus, Report};
 use crate::services::exec::{JobEvent, ServiceHealth, child};
 use crate::time::{Duration, Instant};
 
-/// The times of a command.
+/// The start time, run time and timeout of a command.
 #[derive(Debug, Default)]
 pub(super) struct Timing {
     started_at: Option<Instant>,
     /// The run time, once the command has ended.
     took: Option<Duration>,
-    /// The shorter of the job's and the named command's timeout.
+    /// The effective timeout. It is the job's timeout or the named command's timeout, whichever is shorter.
     timeout: Option<Duration>,
     has_timed_out: bool,
 }
 
 impl Job {
-    /// Starts the command, as it is its turn. A named command is resolved now, so a reload also affects queued jobs.
+    /// Starts the queued command. A named command is resolved only at this point, so a configuration reload also
+    /// affects queued jobs.
     pub(in crate::services::exec) fn start_command(&mut self, context: &mut JobContext<'_>) {
         let Some(order) = self.waiting.take() else { return };
         match Launch::of(order, &context.options.commands, context.node, &self.path) {
@@ -40,7 +41,7 @@ impl Job {
     fn refuse(&mut self, reason: &str, context: &mut JobContext<'_>) {
         self.waiting = None;
         if let Some(output_sender) = self.output_sender.as_mut().filter(|_| !self.extensions.details) {
-            // `consul exec` shows only output and exit codes.
+            // `consul exec` shows only output and exit codes, so send the reason as output.
             output_sender.push(context.now, format!("{reason}\n").as_bytes());
         }
         self.fail_to_start(reason, context);
@@ -52,7 +53,8 @@ impl Job {
         self.conclude(NOT_RUN, NodeStatus::CouldNotStart, reason);
     }
 
-    /// Returns when the command or the wait for a healthy service times out.
+    /// Returns the current deadline, which is either the command's timeout or the end of the wait for a healthy
+    /// service.
     pub(super) fn process_deadline(&self) -> Option<Instant> {
         match self.process {
             ProcessState::Running if !self.is_terminating => Some(self.timing.started_at? + self.timing.timeout?),
@@ -61,15 +63,15 @@ impl Job {
         }
     }
 
-    /// Ends the command, or the wait for a healthy service, at its deadline.
+    /// Handles an expired deadline by terminating the command or failing the health gate.
     pub(super) fn time_out(&mut self, context: &mut JobContext<'_>) {
         if self.process == ProcessState::Running {
             self.timing.has_timed_out = true;
             self.terminate(context);
         } else if let Some(gate) = &self.extensions.health {
-            let (limit, obstacle) = (duration::format(gate.limit), &self.obstacle);
+            let (limit, unhealthy_reason) = (duration::format(gate.limit), &self.unhealthy_reason);
             let reason =
-                format!("the service {:?} was not healthy {limit} after the command: {obstacle}", gate.service);
+                format!("the service {:?} was not healthy {limit} after the command: {unhealthy_reason}", gate.service);
             self.give_up(UNHEALTHY, NodeStatus::Unhealthy, reason, context);
         }
     }
@@ -81,7 +83,7 @@ impl Job {
             child::Ended::Failed { reason } => self.fail_to_start(&reason, context),
             child::Ended::Exited { .. } if self.timing.has_timed_out => {
                 let timeout = duration::format(self.timing.timeout.unwrap_or_default());
-                let reason = format!("the command was ended after its timeout of {timeout}");
+                let reason = format!("the command was terminated because it exceeded its timeout of {timeout}");
                 self.give_up(TIMED_OUT, NodeStatus::TimedOut, reason, context);
             }
             child::Ended::Exited { code: Some(0) }
@@ -100,14 +102,15 @@ impl Job {
         }
     }
 
-    /// Ends the wait for a healthy service, because the agent is stopping.
+    /// Fails the health gate because the agent is stopping.
     pub(super) fn stop_awaiting_health(&mut self, context: &mut JobContext<'_>) {
         let reason = "the agent stopped before the service was healthy".to_owned();
         self.give_up(UNHEALTHY, NodeStatus::Unhealthy, reason, context);
         self.continue_output(context);
     }
 
-    /// Returns the service whose health the job needs to know, and the time after which check results count.
+    /// Returns the service that the health gate is waiting for, together with a start time. Only check results from
+    /// after that time count.
     pub(in crate::services::exec) fn awaited_service(&self) -> Option<(&str, Instant)> {
         let since = match self.process {
             ProcessState::CheckingService => Instant::ZERO,
@@ -117,10 +120,10 @@ impl Job {
         Some((&self.extensions.health.as_ref()?.service, since))
     }
 
-    /// Takes the health of the [awaited service](Self::awaited_service).
+    /// Handles the current health of the [awaited service](Self::awaited_service).
     pub(in crate::services::exec) fn handle_health(&mut self, health: ServiceHealth, context: &mut JobContext<'_>) {
         match (self.process, health) {
-            // The gate could never open, so the service must not be disturbed.
+            // The gate could never pass, so do not run a command that might disrupt the service.
             (ProcessState::CheckingService, ServiceHealth::Unobservable(why)) => {
                 self.refuse(&format!("cannot wait for a healthy service: {why}"), context);
             }
@@ -130,7 +133,7 @@ impl Job {
                 self.continue_output(context);
             }
             // A service may deregister while it restarts.
-            (_, ServiceHealth::Unobservable(why) | ServiceHealth::Pending(why)) => self.obstacle = why,
+            (_, ServiceHealth::Unobservable(why) | ServiceHealth::Pending(why)) => self.unhealthy_reason = why,
         }
     }
 
@@ -139,10 +142,10 @@ impl Job {
         context.notify(JobEvent::GaveUp { place: self.path.clone(), reason });
     }
 
-    /// Records the result, which is written after the remaining output.
+    /// Records the job's result. The result is written to the store after the remaining output.
     fn conclude(&mut self, code: i32, status: NodeStatus, reason: &str) {
         self.process = ProcessState::Ended(code);
-        // A job that Consul could run keeps Consul's format of the key, unless there is something to explain.
+        // A Consul-compatible job keeps Consul's format for the `exit` key, unless the exit code needs an explanation.
         let is_plain = self.extensions.timeout.is_none() && self.extensions.health.is_none();
         let code_suffices = is_plain && status == NodeStatus::of_code(code) && reason.is_empty();
         self.report =

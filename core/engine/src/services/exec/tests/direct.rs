@@ -1,9 +1,9 @@
-//! Tests of output on the direct stream.
+//! Tests of how the runner sends output over the direct stream.
 
 use super::*;
 use crate::services::exec::output_sender::DIRECT_CREDIT;
 
-/// Returns a harness whose job uses the direct stream after so many bytes.
+/// Returns a harness whose job switches to the direct stream after `direct_after` bytes.
 fn collected(direct_after: u64) -> Harness {
     let inbox =
         Inbox { id: uuid::Uuid::from_u128(4), peer: PeerId::numbered(9), address: ([127, 0, 0, 9], 8300).into() };
@@ -12,7 +12,7 @@ fn collected(direct_after: u64) -> Harness {
 }
 
 impl Harness {
-    /// Removes and returns numbers and sizes of the pieces that were sent.
+    /// Drains the sent chunks and returns their sequence numbers and sizes.
     fn take_sent(&mut self) -> Vec<(u32, usize)> {
         let pieces = std::mem::take(&mut self.sent).into_iter().map(|message| match message {
             rpc::ExecMessage::Piece { number, bytes, source } => {
@@ -32,7 +32,7 @@ impl Harness {
 }
 
 #[test]
-fn flood_switches_to_the_direct_stream() {
+fn large_output_switches_to_the_direct_stream() {
     let mut harness = collected(8192);
     harness.write(&[b'x'; 8192]);
     harness.accept();
@@ -77,7 +77,7 @@ fn uncollected_output_falls_back_to_the_store() {
         assert_eq!((&*key, value.len()), ("n1/out/00000", 32 << 10), "with the same number the same bytes");
         let (key, value) = harness.accept();
         assert_eq!((&*key, value.len()), ("n1/out/00001", 4096));
-        // For good, even if it is there again.
+        // The fallback is permanent, even if the collector responds again.
         harness.taken(1, 1, true);
         harness.exit(Some(1));
         let (key, value) = harness.accept();

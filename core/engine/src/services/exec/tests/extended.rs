@@ -26,7 +26,7 @@ fn acknowledged(options: config::Exec, order: CommandSpec, extensions: Extension
 }
 
 #[test]
-fn refusal_is_output_for_a_coordinator_that_reads_no_details() {
+fn rejection_reason_is_sent_as_output_if_details_are_not_requested() {
     let mut options = enabled();
     options.commands.only_named = true;
     let mut harness = acknowledged(options, order(), Extensions::default());

@@ -1,4 +1,5 @@
-//! Changes of tokens, policies and roles. What depends on the tables is judged here, as another change may be before it in the log.
+//! Commands that change tokens, policies and roles. Checks that depend on the tables run when a command is applied,
+//! because an earlier log entry may have changed the tables.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -14,17 +15,18 @@ use crate::protocol::Protocol;
 use crate::state::store::{Applied, Store};
 use crate::time::Duration;
 
-/// Most tokens that one command removes.
-pub(super) const EXPIRED_AT_ONCE: usize = 1024;
+/// The maximum number of expired tokens that one command removes.
+pub(super) const MAX_EXPIRED_PER_COMMAND: usize = 1024;
 
-/// A change of the tables, which was validated as far as that is possible without them.
+/// A change to the ACL tables. The change has already passed every check that does not depend on the tables.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Creates or replaces a token. The store sets its indexes. One without details keeps its accessor, its times and its datacenter.
+    /// Creates or replaces a token. The store assigns the token's indexes. If the new token has no details, it inherits
+    /// the accessor, timestamps and datacenter of the stored token.
     Set(Token),
-    /// Creates a token unless its ID exists. The store sets its indexes.
+    /// Creates a token unless its ID already exists. The store assigns its indexes.
     Provide(Token),
-    /// Creates a copy of a token with another ID.
+    /// Creates a copy of a token under a new ID.
     Clone {
         /// The ID of the token to copy.
         source: String,
@@ -38,55 +40,59 @@ pub enum Command {
     },
     /// Changes a token, a policy or a role.
     Change {
-        /// The change as its client wants it.
+        /// The change that the client requested.
         change: Box<Change>,
-        /// What the leader adds.
+        /// The values that the leader generated.
         stamp: Stamp,
     },
-    /// Destroys the first of the tokens that have expired.
+    /// Deletes a batch of expired tokens, earliest first.
     Expire {
-        /// The leader's time of day.
+        /// The leader's wall-clock time.
         until: Duration,
     },
-    /// Applies a page of the primary datacenter's changes, unless the replica is no longer at the page's starting cursor.
+    /// Applies a page of changes from the primary datacenter. The page is ignored unless it starts at the replica's
+    /// current cursor.
     Replicate(Box<Page>),
-    /// Turns a replica into ordinary tables. Any command but `Replicate` that changes a replicated record does that too.
+    /// Turns the replicated ACL tables into ordinary tables. Any other command except `Replicate` also does this if it
+    /// changes a replicated record.
     Detach,
     /// Changes the auth methods, binding rules or local tokens of this datacenter.
     Auth {
         /// The change.
         command: Box<AuthCommand>,
-        /// What the leader adds.
+        /// The values that the leader generated.
         stamp: Stamp,
     },
 }
 
-/// The part of a change that is random, or known to the leader alone.
+/// The values that the leader adds to a change. The leader generates them because they are random or known only to the
+/// leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
-    /// The ID or accessor of what is created without one.
+    /// The ID or accessor to use if the new record does not specify one.
     pub id: Uuid,
-    /// The secret of a token that is created without one.
+    /// The secret to use if the new token does not specify one.
     pub secret: Uuid,
-    /// The time of day.
+    /// The leader's wall-clock time.
     pub time: Duration,
-    /// The [reset index](Store::reset_index) at which a bootstrap is allowed.
+    /// The expected [reset index](Store::reset_index). A bootstrap is allowed only if the store's reset index matches
+    /// this value.
     pub reset_index: Index,
 }
 
 impl Stamp {
-    /// Returns the stamp for a random secret and the leader's time of day.
+    /// Creates a stamp from a random secret and the leader's wall-clock time.
     pub(crate) fn new(secret: Uuid, time: Option<Duration>) -> Self {
-        // The hash tells nothing of the secret.
+        // The hash does not reveal the secret.
         Self { id: Uuid::new_v5(&secret, b"accessor"), secret, time: time.unwrap_or_default(), reset_index: Index(0) }
     }
 }
 
 impl Store {
-    /// Applies a change of tokens, policies or roles.
+    /// Applies a change to tokens, policies or roles.
     pub(in crate::state::store) fn change_tokens(&mut self, index: Index, command: Command) -> Applied {
         if self.protocol >= Protocol::V9 {
-            // This change may remove the token that shows it.
+            // Store the reset index now, because this change may delete the token from which it is derived.
             self.tokens.reset_index = self.reset_index();
         }
         let digest = (!matches!(command, Command::Replicate(_))).then(|| self.tokens.digest());
@@ -100,7 +106,7 @@ impl Store {
     }
 }
 
-/// The tables while one command is applied.
+/// Mutable access to the ACL tables while one command is applied.
 pub(super) struct Writer<'a> {
     pub(super) tables: &'a mut Tokens,
     pub(super) index: Index,
@@ -143,7 +149,8 @@ impl Writer<'_> {
             }
             Command::Auth { command, stamp } => return self.apply_auth(*command, stamp),
             Command::Expire { until } => {
-                let expired = self.tables.expiries.iter().take_while(|(time, _)| *time <= until).take(EXPIRED_AT_ONCE);
+                let expired =
+                    self.tables.expiries.iter().take_while(|(time, _)| *time <= until).take(MAX_EXPIRED_PER_COMMAND);
                 return self.destroy(expired.map(|(_, id)| id.clone()).collect::<Vec<_>>());
             }
         };
@@ -166,7 +173,7 @@ impl Writer<'_> {
                 return self.destroy(id);
             }
             Change::SetPolicy(mut policy) => {
-                // Rules that are written back unchanged keep their meaning.
+                // If a client writes the same rules back, they keep their meaning.
                 if let Some(stored) = self.tables.policies.get(policy.id).map(|row| &row.record.rules)
                     && (stored.syntax, policy.rules.syntax) == (Syntax::POLICY, Syntax::POLICY_LAST_WINS)
                     && stored.text == policy.rules.text
@@ -201,7 +208,7 @@ impl Writer<'_> {
         Ok(self.written(value))
     }
 
-    /// Returns the response with the records that a command has written.
+    /// Returns the response to a command. The response contains the records that the command wrote.
     pub(super) fn written(&self, value: Records) -> Response {
         let meta = ReadMeta { index: self.index, known_leader: true, ..ReadMeta::default() };
         Response::AclRecords(Read { meta, value })
@@ -224,13 +231,14 @@ impl Writer<'_> {
         Ok(self.set(token))
     }
 
-    /// Returns a token that is ready to be stored. Fails if one of its IDs is in use, or a link leads nowhere.
+    /// Builds a token that is ready to be stored. Fails if its accessor or secret is already in use, or if it links to
+    /// a missing policy or role.
     pub(super) fn new_token(&self, spec: TokenSpec, stamp: Stamp, stored_locally: bool) -> Result<Token, Error> {
         let TokenSpec { accessor, secret, description: name, grants, local_to, expires, ttl, spelling, auth_method } =
             spec;
         let accessor = if accessor.is_nil() { stamp.id } else { accessor };
         let id = if secret.is_empty() { stamp.secret.to_string() } else { secret };
-        // Accessors are shown to those who may see no secrets, so none may be one.
+        // A caller may be allowed to see accessors but not secrets, so an accessor must never equal a secret.
         let is_used = |id: &str| {
             self.tables.get(id).is_some() || id.parse().is_ok_and(|id| self.tables.by_accessor(id).is_some())
         };
@@ -261,7 +269,7 @@ impl Writer<'_> {
         let Some(before) = self.tables.by_accessor(accessor) else {
             return invalid(format!("Cannot find token \"{accessor}\""));
         };
-        // The rules of a login's token come from templates, which an update cannot name.
+        // A login token's rules come from templates, which an update cannot specify.
         let kept = if before.auth_method().is_some() {
             Token { rules: before.rules.clone(), syntax: before.syntax, ..Token::default() }
         } else {
@@ -292,7 +300,7 @@ impl Writer<'_> {
         Ok(self.set(Token { id: stamp.secret.to_string(), name, details: Some(Box::new(details)), ..source }))
     }
 
-    /// Refuses any change of the built-in policy but that of its name and description.
+    /// Rejects changes to the built-in policy, except to its name and description.
     fn check_built_in(&self, policy: &Policy) -> Result<(), Error> {
         let Some(before) = self.tables.policies.get(policy.id).filter(|_| policy.id == GLOBAL_MANAGEMENT) else {
             return Ok(());
@@ -330,12 +338,13 @@ impl Writer<'_> {
     /// Records the deletion of a policy or role, if it existed.
     fn note_deleted(&mut self, existed: bool, key: &RecordKey) {
         if existed && self.protocol >= Protocol::V10 {
-            self.tables.bury(key, self.index);
+            self.tables.add_record_tombstone(key, self.index);
         }
         self.note_policies(existed);
     }
 
-    /// Records a change of policies or roles, if there was one. It changes what tokens allow, too.
+    /// Records a change to policies or roles if `have_changed` is true. Such a change also affects the permissions of
+    /// tokens.
     fn note_policies(&mut self, have_changed: bool) {
         if have_changed {
             (self.tables.changed, self.tables.policies_changed) = (self.index, self.index);
@@ -344,7 +353,8 @@ impl Writer<'_> {
     }
 }
 
-/// Rejects a token from a login, because a copy would survive the logout.
+/// Returns an error if the token was issued by a login. Such a token must not be cloned, because the copy would survive
+/// the logout.
 fn check_clonable(token: &Token) -> Result<(), Error> {
     token.auth_method().map_or(Ok(()), |_| invalid("Cannot clone a token created from an auth method"))
 }

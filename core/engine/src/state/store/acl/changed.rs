@@ -1,17 +1,18 @@
-//! The index at which the rules of a token last changed. Filtered lists depend on those rules, so their index does, too.
+//! Computes the index at which a token's rules last changed. A filtered list depends on those rules, so the list's
+//! index must also advance when the rules change.
 
 use crate::api::acl::Link;
 use crate::id::Index;
 use crate::state::store::Store;
 
 impl Store {
-    /// Returns the index of the last update of a token, or of one of its policies or roles. Returns 0 if none of them was ever updated,
-    /// or the store does not have the token.
+    /// Returns the index at which a token, or one of its policies or roles, was last updated. Returns 0 if none of them
+    /// was ever updated, or if the token is not in the store.
     pub(crate) fn rules_changed(&self, secret: &str) -> Index {
         let tables = &self.tokens;
         let Some(token) = self.token(secret) else { return Index(0) };
         let updated = |created: Index, modified: Index| if created == modified { Index(0) } else { modified };
-        // A deleted policy or role leaves no index of its own.
+        // A deleted policy or role has no index, so use the index of the table.
         let deleted = tables.policies_changed;
         let of_policy = |link: &Link| {
             let policy = tables.policies.get(link.id).map(|row| &row.record);

@@ -1,10 +1,13 @@
-//! The primary's side of replication: pages of changes after a [`Cursor`].
+//! The primary datacenter's side of ACL replication. This module lists the changes after a [`Cursor`], one page at a
+//! time.
 //!
-//! A page holds deletions first, then changed policies, roles and tokens, and then the next key range of a full copy. Each has a
-//! cursor of its own. So a deletion never waits behind a bulk of writes, and a token never arrives before its policies.
+//! A page has three sections: deletions, changed records (policies, roles and tokens), and the next key range of a full
+//! copy. Each section has a separate cursor. A deletion therefore never waits behind a large number of writes, and a
+//! token never arrives before its policies.
 //!
-//! The primary keeps no state for a replica. It starts a full copy if its history does not cover the cursor. The last page carries
-//! a digest of all records, by which a replica notices any other divergence, such as a primary that was rebuilt.
+//! The primary keeps no state for a replica. If the primary's history does not cover the cursor, the primary starts a
+//! full copy. The last page carries a digest of all records. With this digest, a replica detects any other divergence,
+//! such as a rebuilt primary.
 
 use std::sync::Arc;
 
@@ -19,11 +22,12 @@ use crate::peers::layout::{Layout, Writer};
 use crate::protocol::Protocol;
 use crate::state::store::{QueryResult, Store};
 
-/// The limits of a page. It exceeds them by one record, or by the changes of one log entry, at most.
+/// The limits of a page. A page can exceed them by at most one record, or by the changes of one log entry.
 const PAGE_ROWS: usize = 1024;
 const PAGE_BYTES: usize = 512 << 10;
 
-/// The first byte of the tombstone of a policy or role. No UTF-8 text contains it, so it cannot collide with a token's secret.
+/// The byte that starts the tombstone key of a policy or role. This byte never occurs in UTF-8, so the key cannot
+/// collide with a token's secret.
 pub(in crate::state::store) const RECORD_TOMBSTONE: u8 = 0xff;
 
 /// Returns the key of a record's tombstone.
@@ -35,7 +39,7 @@ pub(super) fn tombstone_of(key: &RecordKey) -> Bytes {
     }
 }
 
-/// Returns the record that a tombstone stands for; `None` if the key is malformed.
+/// Returns the key of the record that a tombstone refers to, or `None` if the tombstone is malformed.
 pub(super) fn record_of(tombstone: &[u8]) -> Option<RecordKey> {
     match tombstone {
         [RECORD_TOMBSTONE, 0, id @ ..] => Uuid::from_slice(id).ok().map(RecordKey::Policy),
@@ -50,7 +54,8 @@ fn encoded(value: &impl Layout) -> Vec<u8> {
     out.finish().bytes
 }
 
-/// Returns a record's share of the digest. All builds must agree on it: FNV-1a of the encoding, then the finalizer of `SplitMix64`.
+/// Returns a record's contribution to the digest. The record's encoding is hashed with FNV-1a and then mixed with the
+/// `SplitMix64` finalizer. All releases must compute the same value.
 pub(super) fn checksum(record: &impl Layout) -> u64 {
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     let hash = encoded(record).into_iter().fold(0xcbf2_9ce4_8422_2325, step);
@@ -59,7 +64,8 @@ pub(super) fn checksum(record: &impl Layout) -> u64 {
     hash ^ (hash >> 31)
 }
 
-/// Returns a token without the indexes of one datacenter, and with an accessor that does not depend on them.
+/// Returns a copy of a token without its indexes, which differ between datacenters. The copy stores its accessor
+/// explicitly, so the accessor does not depend on those indexes.
 pub(super) fn portable(token: &Token) -> Token {
     let plain = || Box::new(TokenDetails { accessor: token.accessor(), ..TokenDetails::default() });
     let mut copy = Token { create_index: Index(0), modify_index: Index(0), ..token.clone() };
@@ -116,7 +122,8 @@ impl Builder {
         list(&mut self.page).push(item);
     }
 
-    /// Adds changes in the order of their indexes until the page is full, and advances `cursor`: to `newest` if all fit.
+    /// Adds changes in index order until the page is full, and advances `cursor`. If all changes fit, `cursor` advances
+    /// to `newest`.
     fn fill<T>(
         &mut self,
         cursor: &mut Index,
@@ -155,14 +162,14 @@ impl Tokens {
         policies.chain(roles).chain(tokens.filter(|token| !token.is_stored_locally()).map(Record::Token))
     }
 
-    /// Returns the page that continues at `start`, for a request with the cursor `from`.
+    /// Returns the page that begins at the cursor `start`. `from` is the cursor in the replica's request.
     fn page(&self, from: &Cursor, start: Cursor, newest: Index) -> Page {
         let (mut builder, mut to) = (Builder::default(), start);
         let deleted = self.tombstones.since(to.deleted).filter_map(|(index, key)| Some((index, record_of(key)?)));
         builder.fill(&mut to.deleted, newest, deleted, Builder::delete);
         let policies = self.policies.since(to.policies).map(|(index, policy)| (index, Record::Policy(policy)));
         builder.fill(&mut to.policies, newest, policies, Builder::write);
-        // A record waits until a full copy has covered the records that it may link to.
+        // Roles and tokens may link to other records. Hold them back until the full copy has covered those records.
         if !matches!(to.scan, Some(RecordKey::Policy(_))) {
             let roles = self.roles.since(to.roles).map(|(index, role)| (index, Record::Role(role)));
             builder.fill(&mut to.roles, newest, roles, Builder::write);
@@ -192,7 +199,7 @@ const fn cursor_at(index: Index) -> Cursor {
 }
 
 impl Store {
-    /// Returns the changes after a cursor. The reply is an error until [`Protocol::V10`] is in force.
+    /// Returns the changes after a cursor. The reply is an error until [`Protocol::V10`] is active.
     pub(super) fn changes_after(&self, from: &Cursor) -> QueryResult {
         let newest = self.tokens.changed.max(self.restored_at).max(Index(1));
         let known = self.restored_at.max(Index(1))..=newest;
@@ -205,7 +212,7 @@ impl Store {
         } else {
             Err(Error::NotYet { behind: Vec::new() })
         };
-        // A cursor from another history may be ahead of this one, and must not block.
+        // A cursor from a different history may be ahead of this store, so the query must not block.
         let changed = if is_covered && reply.is_ok() { newest } else { Index(u64::MAX) };
         QueryResult { index: newest, changed, reply }
     }

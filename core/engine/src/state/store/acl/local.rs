@@ -1,7 +1,7 @@
-//! Tokens that only this datacenter stores, and the index of tokens by auth method.
+//! Local tokens, which only this datacenter stores. This module also indexes tokens by auth method.
 //!
-//! In a secondary datacenter, these tokens share one table with the replica. Replication neither sends, deletes nor
-//! checksums them.
+//! In a secondary datacenter, local tokens share one table with the replicated tokens. Replication does not send or
+//! delete local tokens, and excludes them from its checksums.
 
 use std::sync::Arc;
 
@@ -14,14 +14,15 @@ use crate::id::Index;
 use crate::state::store::Store;
 use crate::time::Duration;
 
-/// Indexes of the token table. Invariant: no set in `by_method` is empty.
+/// Secondary indexes of the token table. Invariant: no set in `by_method` is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Origins {
     /// The secrets of the tokens that are [stored locally](Token::is_stored_locally).
     local: OrdSet<String>,
-    /// Those of them that expire, by time of day.
+    /// The locally stored tokens that expire, ordered by expiry time.
     pub(super) local_expiries: OrdSet<(Duration, String)>,
-    /// The secrets of login tokens, by auth method and by whether they are stored locally.
+    /// The secrets of login tokens, grouped by auth method. The flag in the key is true for tokens that are stored
+    /// locally.
     by_method: OrdMap<(String, bool), OrdSet<String>>,
 }
 
@@ -59,8 +60,8 @@ impl Origins {
 }
 
 impl Tokens {
-    /// Returns the sets of secrets that one of this datacenter's auth methods has issued. The global tokens in a replica
-    /// belong to the primary datacenter's method of the same name.
+    /// Returns the secrets of the tokens that an auth method has issued, as at most two sets. A replica omits global
+    /// tokens. Those were issued in the primary datacenter, by a different method with the same name.
     pub(super) fn issued_by(&self, method: &str) -> impl Iterator<Item = &OrdSet<String>> {
         let of = |is_local| self.origins.by_method.get(&(method.to_owned(), is_local));
         of(true).into_iter().chain(of(false).filter(|_| self.replica.is_none()))
@@ -70,7 +71,8 @@ impl Tokens {
         self.auth.changed > Index(0) || !self.origins.local.is_empty()
     }
 
-    /// Replaces the local tokens, methods and rules with those of `source`, as of `index`.
+    /// Replaces the local tokens, auth methods and binding rules with those of `source`. The replacement is recorded as
+    /// a change at `index`.
     pub(super) fn with_own_records_of(mut self, source: &Self, index: Index) -> Self {
         if !self.has_own_records() && !source.has_own_records() {
             return self;
@@ -89,7 +91,7 @@ impl Tokens {
         self
     }
 
-    /// Returns grants with links by ID, without the policies and roles that do not exist.
+    /// Resolves the links in `grants` to IDs, and drops links to missing policies and roles.
     pub(super) fn existing_grants(&self, grants: Grants) -> Grants {
         let policies = grants.policies.iter().filter_map(|link| self.policies.find(link)).map(|policy| policy.id);
         let roles = grants.roles.iter().filter_map(|link| self.roles.find(link)).map(|role| role.id);
@@ -109,12 +111,13 @@ impl Store {
         self.tokens.by_accessor(accessor)
     }
 
-    /// Returns whether this datacenter has ever stored an auth method or a token of its own.
+    /// Returns whether this datacenter has ever stored an auth method or a local token.
     pub(crate) fn has_own_acl_records(&self) -> bool {
         self.tokens.has_own_records()
     }
 
-    /// Returns whether the store has a complete replica of the primary's policies and roles, which local tokens link to.
+    /// Returns whether the store has a complete replica of the primary's policies and roles. Local tokens link to these
+    /// records.
     pub(crate) fn has_replicated_policies(&self) -> bool {
         self.replicated_index() > Index(0)
     }
@@ -125,12 +128,12 @@ impl Store {
         policies.stored_links(&grants.policies).is_ok() && roles.stored_links(&grants.roles).is_ok()
     }
 
-    /// Returns grants with links by ID, without the policies and roles that do not exist.
+    /// Resolves the links in `grants` to IDs, and drops links to missing policies and roles.
     pub(crate) fn existing_grants(&self, grants: Grants) -> Grants {
         self.tokens.existing_grants(grants)
     }
 
-    /// Returns the time of day at which the next locally stored token expires.
+    /// Returns the wall-clock time at which the next locally stored token expires.
     pub(crate) fn next_local_expiry(&self) -> Option<Duration> {
         self.tokens.origins.local_expiries.get_min().map(|(time, _)| *time)
     }

@@ -5,16 +5,16 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::change::{EXPIRED_AT_ONCE, Writer};
+use super::change::{MAX_EXPIRED_PER_COMMAND, Writer};
 use super::{Command, Stamp, TokenTopic};
 use crate::api::acl::{AuthMethod, BindingRule, Change, Grants, Records, Syntax, Token, TokenSpec};
 use crate::api::{Error, Reply, Response};
 use crate::id::Index;
 
-/// The most tokens of one auth method. One log entry deletes all of them with their method.
+/// The maximum number of tokens per auth method. Deleting the method deletes all of its tokens in one log entry.
 const MAX_TOKENS: usize = 65_536;
 
-/// A change of the records that belong to this datacenter.
+/// A change to the ACL records that belong to this datacenter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum AuthCommand {
@@ -26,11 +26,11 @@ pub enum AuthCommand {
     SetRule(BindingRule),
     /// Deletes a binding rule.
     DeleteRule(Uuid),
-    /// Creates the token of a login that the leader has verified.
+    /// Creates the token for a login that the leader has verified.
     Login(VerifiedLogin),
     /// Creates a token that only this datacenter stores.
     CreateLocalToken(TokenSpec),
-    /// Deletes the first of the locally stored tokens that have expired by the stamp's time.
+    /// Deletes a batch of expired local tokens, earliest first. The stamp's time determines which tokens have expired.
     ExpireLocalTokens,
 }
 
@@ -40,9 +40,9 @@ pub enum AuthCommand {
 pub struct VerifiedLogin {
     /// The token to create, with the name of its auth method.
     pub token: TokenSpec,
-    /// The rules of templated policies, which become the token's inline rules.
+    /// The rules that come from templated policies. They become the token's inline rules.
     pub rules: String,
-    /// The create index of the method. A method that was deleted and created again does not accept the login.
+    /// The create index of the auth method. The login is rejected if the method has since been deleted and recreated.
     pub method_created: Index,
 }
 
@@ -65,7 +65,7 @@ pub(crate) fn unknown_method(name: &str) -> Error {
     Error::LoginDenied(format!("{}: auth method {name:?} not found", Error::UnknownToken))
 }
 
-/// Omits secrets.
+/// Formats the command without its secrets.
 impl fmt::Display for AuthCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -81,7 +81,7 @@ impl fmt::Display for AuthCommand {
 }
 
 impl Command {
-    /// Turns the creation of a token into that of a token which only this datacenter stores.
+    /// Modifies a command that creates a token, so that the token is stored only in this datacenter.
     pub(crate) fn store_locally(&mut self) {
         if let Self::Change { change, stamp } = self
             && let Change::CreateToken(token) = &mut **change
@@ -123,13 +123,15 @@ impl Writer<'_> {
             }
             AuthCommand::ExpireLocalTokens => {
                 let expired = self.tables.origins.local_expiries.iter().take_while(|(time, _)| *time <= stamp.time);
-                return self.destroy(expired.take(EXPIRED_AT_ONCE).map(|(_, id)| id.clone()).collect::<Vec<_>>());
+                return self
+                    .destroy(expired.take(MAX_EXPIRED_PER_COMMAND).map(|(_, id)| id.clone()).collect::<Vec<_>>());
             }
         };
         Ok(self.written(records))
     }
 
-    /// Creates the token of a login. Entries that precede the login in the log may have deleted its method or roles.
+    /// Creates the token for a login. The login's auth method or roles may have been deleted since the leader verified
+    /// the login.
     fn login(&mut self, mut login: VerifiedLogin, stamp: Stamp) -> Result<Token, Error> {
         let name = &login.token.auth_method;
         if self.tables.auth.method(name).is_none_or(|method| method.create_index != login.method_created) {
@@ -151,7 +153,7 @@ impl Writer<'_> {
         Ok(self.set(token))
     }
 
-    /// Records a change of methods or rules, if there was one.
+    /// Records a change to auth methods or binding rules if `has_changed` is true.
     fn note_auth(&mut self, has_changed: bool) {
         if has_changed {
             (self.tables.changed, self.tables.auth.changed) = (self.index, self.index);

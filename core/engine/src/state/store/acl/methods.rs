@@ -1,4 +1,4 @@
-//! The auth methods and binding rules of this datacenter. They are never replicated.
+//! The auth methods and binding rules of this datacenter. They are never replicated to other datacenters.
 
 use std::sync::Arc;
 
@@ -12,19 +12,20 @@ use crate::id::Index;
 use crate::state::store::Store;
 use crate::state::store::table::after;
 
-/// The most auth methods that requests can create in one datacenter.
+/// The maximum number of auth methods that clients can create in one datacenter.
 pub(crate) const MAX_METHODS: usize = 128;
 
-/// The most binding rules that requests can create in one datacenter.
+/// The maximum number of binding rules that clients can create in one datacenter.
 const MAX_RULES: usize = 1024;
 
-/// The tables. Invariants: every rule's method exists, and no record's index exceeds `changed`.
+/// The tables of auth methods and binding rules. Invariants: every rule's method exists, and no record's index exceeds
+/// `changed`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::state::store) struct Methods {
     methods: OrdMap<String, Arc<AuthMethod>>,
     rules: OrdMap<Uuid, Arc<BindingRule>>,
-    /// The index of the last change of a method or rule. The first local token also sets it, so it is 0 until the
-    /// datacenter stores a record of its own.
+    /// The index of the last change to a method or rule. Creating the first local token also sets this index, so 0
+    /// means that the datacenter has never stored a local record.
     pub(in crate::state::store) changed: Index,
 }
 
@@ -37,7 +38,7 @@ impl Methods {
         self.rules.get(&id)
     }
 
-    /// Returns the methods after this name, or all methods.
+    /// Returns the methods after `name`, or all methods if `name` is `None`.
     pub(in crate::state::store) fn methods_after<'a>(
         &'a self,
         name: Option<&String>,
@@ -45,7 +46,7 @@ impl Methods {
         after(&self.methods, name).map(|(_, method)| method)
     }
 
-    /// Returns the rules after this ID, or all rules.
+    /// Returns the rules after `id`, or all rules if `id` is `None`.
     pub(in crate::state::store) fn rules_after<'a>(
         &'a self,
         id: Option<&Uuid>,
@@ -53,7 +54,7 @@ impl Methods {
         after(&self.rules, id).map(|(_, rule)| rule)
     }
 
-    /// Creates or replaces a method. Fails at the limit.
+    /// Creates or replaces a method. Fails if a new method would exceed `MAX_METHODS`.
     pub(super) fn set_method(&mut self, index: Index, mut method: AuthMethod) -> Result<Arc<AuthMethod>, Error> {
         let before = self.method(&method.name);
         if before.is_none() && self.methods.len() >= MAX_METHODS {
@@ -78,7 +79,8 @@ impl Methods {
         self.methods.remove(name).is_some()
     }
 
-    /// Returns the method of a rule that a client wants to write. An update may omit the method's name.
+    /// Returns the auth method of a binding rule that is about to be written. When a client updates an existing rule,
+    /// it may omit the method's name.
     fn method_of(&self, rule: &BindingRule) -> Result<&Arc<AuthMethod>, Error> {
         let BindingRule { id, auth_method: named, .. } = rule;
         let problem = match self.rule(*id).map(|before| &before.auth_method) {
@@ -95,7 +97,7 @@ impl Methods {
         Err(Error::Invalid(problem))
     }
 
-    /// Replaces a rule, or creates it with the ID `fresh`.
+    /// Replaces a rule. If the rule's ID is nil, creates a new rule with the ID `fresh` instead.
     pub(super) fn set_rule(
         &mut self,
         index: Index,
@@ -133,7 +135,7 @@ impl Methods {
         Ok(())
     }
 
-    /// Adds a rule from an image. Rules must follow the methods, and be sorted by ID.
+    /// Adds a rule from an image. Rules must be loaded after the methods, in ID order.
     pub(in crate::state::store) fn load_rule(&mut self, rule: BindingRule) -> Result<(), &'static str> {
         if self.rules.get_max().map_or(Uuid::nil(), |(last, _)| *last) >= rule.id {
             return Err("binding rules are out of order");
@@ -153,7 +155,8 @@ impl Methods {
 }
 
 impl Tokens {
-    /// Sets the index of the last change of methods and rules from an image, whose methods and rules follow.
+    /// Loads `changed` from an image. This is the index of the last change to any method or rule. The methods and rules
+    /// themselves are loaded afterwards.
     pub(in crate::state::store) fn load_auth_totals(&mut self, changed: Index) -> Result<(), &'static str> {
         if changed == Index(0) || changed > self.changed {
             return Err("the auth method table has an invalid modify index");
@@ -175,7 +178,8 @@ impl Store {
         self.tokens.auth.rules_after(None).filter(move |rule| rule.auth_method == method)
     }
 
-    /// Returns the method of a rule that a client wants to write. Fails if the method or the rule does not exist.
+    /// Returns the auth method of a binding rule that is about to be written. Fails if the method or the rule does not
+    /// exist.
     pub(crate) fn method_of_rule(&self, rule: &BindingRule) -> Result<&Arc<AuthMethod>, Error> {
         self.tokens.auth.method_of(rule)
     }

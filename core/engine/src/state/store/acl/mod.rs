@@ -1,16 +1,16 @@
-//! The tables of access control: tokens, policies, roles, auth methods and binding rules.
+//! The access control tables: tokens, policies, roles, auth methods and binding rules.
 //!
-//! Every server parses a token's rules when it stores the token, so that a lookup costs nothing more. No token with
-//! invalid rules enters the log. Another version of the program may have written one all the same, as it took for valid what this
-//! one does not: the store has such a token as any other server's does, but it allows nothing. If it has rules for things that are
-//! unknown here, those count as absent.
+//! Each server parses a token's rules when it stores the token, so that lookups need no parsing. Rules are validated
+//! before they enter the log, but another release may have accepted rules that this release cannot parse. The server
+//! stores such a token like all other servers do, but the token allows nothing. Rules for unknown resources are
+//! ignored.
 //!
-//! A destroyed token leaves a tombstone, as a key does, so that only its own watchers are woken.
+//! Like a deleted key, a deleted token leaves a tombstone, so that only the watchers of that token are woken.
 //!
 //! | file | subject |
 //! |---|---|
 //! | `named.rs` | policies and roles |
-//! | `rules.rs` | what a token allows |
+//! | `rules.rs` | the permissions of a token |
 //! | `change.rs` | commands |
 //! | `query.rs` | reads |
 //! | `changed.rs` | the index at which the rules of a token last changed |
@@ -18,7 +18,7 @@
 //! | `replica.rs` | the tables as a replica in a secondary datacenter |
 //! | `methods.rs` | auth methods and binding rules |
 //! | `local.rs` | tokens that are not replicated, and tokens by auth method |
-//! | `login.rs` | commands for those |
+//! | `login.rs` | commands for auth methods, binding rules, logins and local tokens |
 
 mod change;
 mod changed;
@@ -58,13 +58,14 @@ use crate::protocol::Protocol;
 use crate::rules::acl::Authority;
 use crate::time::Duration;
 
-/// The tokens by their secrets, with their policies and roles. Invariants:
+/// The tokens, keyed by secret, with their policies and roles. Invariants:
 ///
-/// - no existing token has a tombstone;
-/// - for each token, `1 <= create_index <= modify_index <= changed`; no other index is beyond `changed`;
-/// - `accessors` has all tokens, `expiries` those that expire, `useless` those whose rules cannot be read, and `misunderstood` those of
-///   which some rules count as absent;
-/// - before [`Protocol::V9`] there are no policies, roles or details, and their indexes are 0.
+/// - No existing token has a tombstone.
+/// - For each token, `1 <= create_index <= modify_index <= changed`. No other index exceeds `changed`.
+/// - `accessors` contains all tokens, and `expiries` contains the tokens that expire.
+/// - `unparsable` contains the tokens whose rules cannot be parsed, and `misunderstood` contains the tokens with rules
+///   for unknown resources.
+/// - Before [`Protocol::V9`] there are no policies, roles or token details, and their indexes are 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tokens {
     rows: OrdMap<String, TokenRow>,
@@ -72,29 +73,30 @@ pub(super) struct Tokens {
     expiries: OrdSet<(Duration, String)>,
     /// The replicated tokens by modify index.
     by_index: OrdSet<(Index, String)>,
-    /// The tokens that are of the type `management` or link to the built-in policy.
+    /// The tokens that have the type `management` or link to the built-in policy.
     managers: OrdSet<String>,
     /// The sum of the checksums of the replicated tokens.
     token_digest: u64,
     /// The state of incremental replication, if the tables are a replica.
     pub(super) replica: Option<Replica>,
-    useless: OrdMap<String, Index>,
+    unparsable: OrdMap<String, Index>,
     misunderstood: OrdMap<String, Arc<Token>>,
     tombstones: Tombstones,
     pub(super) policies: named::Table<Policy>,
     pub(super) roles: named::Table<Role>,
     pub(super) auth: methods::Methods,
     origins: local::Origins,
-    /// The index of the last change of any record.
+    /// The index of the last change to any record.
     changed: Index,
-    /// The index of the last change of any policy or role.
+    /// The index of the last change to any policy or role.
     pub(super) policies_changed: Index,
-    /// [`Store::reset_index`], or 0 as long as the tokens tell it.
+    /// The stored value of [`Store::reset_index`]. If this field is 0, the reset index is derived from the tokens
+    /// instead.
     pub(super) reset_index: Index,
 }
 
 impl Tokens {
-    /// Returns the index of the last change of any token; 0 if there never was one.
+    /// Returns the index of the last change to any ACL record, or 0 if there was none.
     pub(super) fn changed(&self) -> Index {
         self.changed
     }
@@ -122,7 +124,7 @@ impl Tokens {
         self.tombstones.reap(up_to);
     }
 
-    /// Returns the tokens after this ID, by ID; without one, all tokens. Finds the first in O(log n).
+    /// Returns the tokens in ID order, starting after `id` if given. Seeking takes O(log n).
     pub(super) fn after(&self, id: Option<&String>) -> impl Iterator<Item = (&String, &Arc<Token>)> {
         after(&self.rows, id).map(|(id, row)| (id, &row.token))
     }
@@ -161,16 +163,16 @@ impl Tokens {
         if token.kind == Kind::Management || links.any(|link| link.id == GLOBAL_MANAGEMENT) {
             self.managers.insert(token.id.clone());
         }
-        if row.is_useless() {
-            self.useless.insert(token.id.clone(), token.modify_index);
+        if row.is_unparsable() {
+            self.unparsable.insert(token.id.clone(), token.modify_index);
         }
-        if row.is_misunderstood() {
+        if row.has_unknown_rules() {
             self.misunderstood.insert(token.id.clone(), Arc::clone(token));
         }
         self.rows.insert(token.id.clone(), row);
     }
 
-    /// Takes a token out without a tombstone, and returns whether it existed.
+    /// Removes a token without leaving a tombstone, and returns whether it existed.
     fn take(&mut self, id: &str) -> bool {
         let Some(TokenRow { token, .. }) = self.rows.remove(id) else { return false };
         self.accessors.remove(&(token.accessor(), id.to_owned()));
@@ -183,7 +185,7 @@ impl Tokens {
             self.token_digest = self.token_digest.wrapping_sub(feed::checksum(&feed::portable(&token)));
         }
         self.managers.remove(id);
-        self.useless.remove(id);
+        self.unparsable.remove(id);
         self.misunderstood.remove(id);
         true
     }
@@ -198,7 +200,8 @@ impl Tokens {
         existed
     }
 
-    /// Returns [`Store::reset_index`]. Only who has a management token makes or destroys others, so any of them shows that there was one.
+    /// Returns [`Store::reset_index`]. Only a management token can create or delete tokens. If a token was ever created
+    /// or has a tombstone, a management token must therefore have existed.
     fn bootstrapped_at(&self) -> Index {
         if self.reset_index > Index(0) {
             return self.reset_index;
@@ -211,27 +214,34 @@ impl Tokens {
         made.map(|token| token.create_index).or(self.tombstones.newest()).unwrap_or(self.tombstones.floor())
     }
 
-    /// Returns the tokens after a restoration at `index`, which changes all of them. An image without tokens does not let a stranger
-    /// bootstrap a cluster that had some `before`. A replica stays as it is: only the primary decides which tokens exist. The
-    /// datacenter's own records beside the replica are replaced.
-    pub(super) fn restored(self, index: Index, before: &Self, in_force: Protocol) -> Self {
+    /// Returns the tables after a restore at `index`. The restore counts as a change to every token. `before` is the
+    /// state before the restore.
+    ///
+    /// If the cluster was already bootstrapped, restoring an image without tokens does not allow a new bootstrap. If
+    /// the tables are a replica, the replicated records stay unchanged, because only the primary decides which tokens
+    /// exist. The restore then replaces only the datacenter's local records.
+    pub(super) fn restored(self, index: Index, before: &Self, active_protocol: Protocol) -> Self {
         if before.replica.is_some() {
             return before.clone().with_own_records_of(&self, index);
         }
-        let reset_index =
-            if in_force >= Protocol::V9 { self.bootstrapped_at().max(before.bootstrapped_at()) } else { Index(0) };
+        let reset_index = if active_protocol >= Protocol::V9 {
+            self.bootstrapped_at().max(before.bootstrapped_at())
+        } else {
+            Index(0)
+        };
         Self { tombstones: Tombstones::default(), changed: index, reset_index, replica: None, ..self }
     }
 
-    /// Forbids a bootstrap after a restoration at `index` that may have removed tokens. Before [`Protocol::V9`] nothing records that.
+    /// Marks access control as bootstrapped after a restore at `index`. The restore may have removed tokens, and
+    /// versions before [`Protocol::V9`] do not record such a removal.
     pub(super) fn assume_bootstrapped(&mut self, index: Index) {
         if self.bootstrapped_at() == Index(0) && self.rows.contains_key(ANONYMOUS) {
             self.reset_index = index;
         }
     }
 
-    /// Records the deletion of a policy or role, for replicas.
-    fn bury(&mut self, key: &RecordKey, index: Index) {
+    /// Records the deletion of a policy or role, so that replicas learn of it.
+    fn add_record_tombstone(&mut self, key: &RecordKey, index: Index) {
         let key = feed::tombstone_of(key);
         self.tombstones.remove(&key);
         self.tombstones.insert(key, index);
@@ -244,16 +254,16 @@ impl Tokens {
         if index <= self.tombstones.floor() || index > self.changed {
             return Err("a policy or role has an invalid deletion index");
         }
-        self.bury(&record, index);
+        self.add_record_tombstone(&record, index);
         Ok(())
     }
 
-    /// Returns an empty table with the totals of an image, whose rows follow.
+    /// Creates an empty table with the indexes from an image's header. The rows are loaded afterwards.
     pub(super) fn with_totals(changed: Index, floor: Index) -> Self {
         Self { tombstones: Tombstones::above(floor), changed, ..Self::default() }
     }
 
-    /// Adds a token from an image. Tokens must come by ID.
+    /// Adds a token from an image. Tokens must be loaded in ID order.
     pub(super) fn load(&mut self, token: Token) -> Result<(), &'static str> {
         if self.rows.get_max().is_some_and(|(last, _)| *last >= token.id) {
             return Err("tokens are out of order");
@@ -266,7 +276,7 @@ impl Tokens {
         Ok(())
     }
 
-    /// Adds the totals that images have from [`Protocol::V9`] on.
+    /// Loads the two indexes that [`Protocol::V9`] added to images.
     pub(super) fn load_totals(&mut self, reset_index: Index, policies_changed: Index) -> Result<(), &'static str> {
         if reset_index.max(policies_changed) > self.changed {
             return Err("the ACL state has an invalid modify index");
@@ -275,7 +285,7 @@ impl Tokens {
         Ok(())
     }
 
-    /// Adds a tombstone from an image. All tokens must be loaded before.
+    /// Adds a tombstone from an image. All tokens must be loaded first.
     pub(super) fn load_tombstone(&mut self, id: &str, index: Index) -> Result<(), &'static str> {
         if self.rows.contains_key(id) {
             return Err("a token exists and also has a tombstone");
@@ -293,15 +303,16 @@ fn key_of(id: &str) -> Bytes {
 }
 
 impl Store {
-    /// Returns the permissions of a token, without the rules that hold in some datacenters only, and whether or not it has expired. No
-    /// token, or an empty one, stands for the anonymous token. If that does not exist, the default policy decides everything.
+    /// Returns the permissions of a token. Ignores the token's expiry, and ignores rules that apply only in specific
+    /// datacenters. A missing or empty `token` selects the anonymous token. If the anonymous token does not exist, only
+    /// the default policy applies.
     ///
     /// Fails with [`Error::UnknownToken`] or [`Error::RootToken`].
     pub fn authority(&self, token: Option<&str>, allow_by_default: bool) -> Result<Authority, Error> {
         self.authority_in(Scope { datacenter: "", keeps_tokens: true, allows_by_default: allow_by_default }, token)
     }
 
-    /// Returns the permissions of a token in a datacenter, as [`authority`](Self::authority) does.
+    /// Returns the permissions of a token like [`authority`](Self::authority), but for the datacenter in `scope`.
     pub(crate) fn authority_in(&self, scope: Scope<'_>, token: Option<&str>) -> Result<Authority, Error> {
         let id = token.filter(|id| !id.is_empty()).unwrap_or(ANONYMOUS);
         match self.tokens.get(id) {
@@ -312,13 +323,14 @@ impl Store {
         }
     }
 
-    /// Returns the index that an operator must name to bootstrap access control again; 0 if there never was a management token.
+    /// Returns the reset index, which an operator must supply to bootstrap access control again. Returns 0 if there
+    /// never was a management token.
     #[must_use]
     pub fn reset_index(&self) -> Index {
         self.tokens.bootstrapped_at()
     }
 
-    /// Returns the time of day at which the next token expires.
+    /// Returns the wall-clock time at which the next token expires.
     pub(crate) fn next_expiry(&self) -> Option<Duration> {
         self.tokens.expiries.get_min().map(|(time, _)| *time)
     }
@@ -329,23 +341,32 @@ impl Store {
         self.tokens.get(id).map(|row| &row.token)
     }
 
-    /// Returns all tokens by ID.
+    /// Returns all tokens, sorted by ID.
     pub fn tokens(&self) -> impl Iterator<Item = &Arc<Token>> {
         self.tokens.after(None).map(|(_, token)| token)
     }
 
-    /// Returns the management tokens and then all tokens, so that a search for a privileged token usually ends at once.
+    /// Returns the management tokens, followed by all tokens. With this order, a search for a privileged token usually
+    /// ends immediately.
     pub fn tokens_by_privilege(&self) -> impl Iterator<Item = &Arc<Token>> {
         self.tokens.managers.iter().filter_map(|id| self.token(id)).chain(self.tokens())
     }
 
-    /// Returns the IDs of the tokens that allow nothing, as their rules cannot be read, each with the index of its last change.
+    /// Returns the IDs and modify indexes of the tokens whose rules cannot be parsed. These tokens allow nothing.
     #[must_use]
-    pub fn useless_tokens(&self) -> &OrdMap<String, Index> {
-        &self.tokens.useless
+    pub fn unparsable_tokens(&self) -> &OrdMap<String, Index> {
+        &self.tokens.unparsable
     }
 
-    /// Returns the tokens with rules for things that are unknown here, which count as absent, and the index of the last change of any token.
+    /// The former name of [`unparsable_tokens`](Self::unparsable_tokens).
+    #[deprecated(note = "use `unparsable_tokens`")]
+    #[must_use]
+    pub fn useless_tokens(&self) -> &OrdMap<String, Index> {
+        self.unparsable_tokens()
+    }
+
+    /// Returns the index of the last change to any token, and the tokens that have rules for unknown resources. Such
+    /// rules are ignored.
     pub(crate) fn misunderstood_tokens(&self) -> (Index, impl Iterator<Item = &Token>) {
         (self.tokens.changed(), self.tokens.misunderstood.values().map(Arc::as_ref))
     }

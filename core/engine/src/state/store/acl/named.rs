@@ -15,22 +15,23 @@ use crate::state::store::table::after;
 
 /// A policy or a role.
 pub(in crate::state::store) trait Named: Layout + Clone + 'static {
-    /// Its kind in errors.
+    /// The name of the record type, for error messages.
     const KIND: &'static str;
 
-    /// Returns its ID and its name.
+    /// Returns the record's ID and name.
     fn names(&self) -> (Uuid, &str);
 
-    /// Returns what the store sets: the ID, the create index and the modify index.
+    /// Returns the fields that the store assigns: the ID, the create index and the modify index.
     fn stamps(&mut self) -> (&mut Uuid, &mut Index, &mut Index);
 
-    /// Replaces its name.
+    /// Replaces the record's name.
     fn rename(&mut self, name: String);
 
-    /// Parses the rules that it has by itself.
+    /// Parses the record's own rules, excluding those of linked policies.
     fn parse(&self) -> Arc<[Parsed]>;
 
-    /// Returns the row that is there without being stored.
+    /// Returns the built-in row, if this record type has one. The built-in row exists even if it is not stored in the
+    /// table.
     fn built_in() -> Option<&'static Row<Self>> {
         None
     }
@@ -52,7 +53,7 @@ impl Named for Policy {
     }
 
     fn parse(&self) -> Arc<[Parsed]> {
-        // In an archive of Consul the built-in policy has Consul's text, which lacks `exec`.
+        // In a Consul archive, the built-in policy has Consul's rule text, which lacks `exec`.
         [if self.id == GLOBAL_MANAGEMENT { Parsed::everything() } else { Parsed::of(self.rules.clone()) }].into()
     }
 
@@ -106,19 +107,19 @@ fn checksum_of<T: Named>(record: &T) -> u64 {
     checksum(&record)
 }
 
-/// Records by ID. Invariant: `ids` has the name of each row in small letters, and no other.
+/// A table of records, keyed by ID. Invariant: `ids` contains exactly the lowercase names of the rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::state::store) struct Table<T: Named> {
     rows: OrdMap<Uuid, Row<T>>,
     ids: OrdMap<String, Uuid>,
-    /// The ID of each row by its modify index.
+    /// The IDs of the rows, ordered by modify index.
     by_index: OrdSet<(Index, Uuid)>,
     /// The sum of the checksums of all rows.
     digest: u64,
 }
 
 impl<T: Named> Table<T> {
-    /// Returns the built-in row, unless a stored one has taken its place.
+    /// Returns the built-in row, unless a stored row has replaced it.
     fn built_in(&self) -> Option<&Row<T>> {
         T::built_in().filter(|row| !self.rows.contains_key(&row.record.names().0))
     }
@@ -132,17 +133,17 @@ impl<T: Named> Table<T> {
         stored.or_else(|| self.built_in().filter(|row| row.record.names().1.eq_ignore_ascii_case(name)))
     }
 
-    /// Returns the record that a link leads to.
+    /// Returns the record that a link refers to.
     pub(super) fn find(&self, link: &Link) -> Option<&Arc<T>> {
         if link.id.is_nil() { self.named(&link.name) } else { self.get(link.id) }.map(|row| &row.record)
     }
 
-    /// Returns all records by ID.
+    /// Returns all records, sorted by ID.
     pub(super) fn all(&self) -> impl Iterator<Item = &Arc<T>> {
         self.built_in().into_iter().chain(self.rows.values()).map(|row| &row.record)
     }
 
-    /// Returns the stored records after this ID; without one, all.
+    /// Returns the stored records after `id`, or all of them if `id` is `None`.
     pub(in crate::state::store) fn after<'a>(
         &'a self,
         id: Option<&Uuid>,
@@ -150,7 +151,7 @@ impl<T: Named> Table<T> {
         after(&self.rows, id).map(|(_, row)| &row.record)
     }
 
-    /// Returns the records that changed after `index` with their modify indexes, the oldest first.
+    /// Returns the records that changed after `index`, oldest first. Each record is paired with its modify index.
     pub(super) fn since(&self, index: Index) -> impl Iterator<Item = (Index, &Arc<T>)> {
         let changed = self.by_index.range((index.next(), Uuid::nil())..);
         changed.filter_map(|(index, id)| Some((*index, &self.rows.get(id)?.record)))
@@ -160,13 +161,14 @@ impl<T: Named> Table<T> {
         self.digest
     }
 
-    /// Stores a record of the primary datacenter under its own ID. Returns whether that changed the table.
+    /// Stores a record from the primary datacenter, keeping its ID. Returns whether the table changed.
     pub(super) fn replicate(&mut self, index: Index, record: &T) -> bool {
         let (id, name) = record.names();
         if id.is_nil() || self.rows.get(&id).is_some_and(|row| row.checksum == checksum_of(record)) {
             return false;
         }
-        // The former holder of the name was renamed or deleted, and a later page says so. No valid name has parentheses.
+        // The previous holder of the name was renamed or deleted, and a later page will report that change. Until then,
+        // give that record a placeholder name. The placeholder cannot collide, because valid names have no parentheses.
         let holder = self.ids.get(&name.to_ascii_lowercase()).filter(|holder| **holder != id);
         if let Some(mut holder) = holder.and_then(|holder| self.rows.get(holder)).map(|row| T::clone(&row.record)) {
             holder.rename(format!("({})", holder.names().0));
@@ -185,7 +187,8 @@ impl<T: Named> Table<T> {
         self.insert(Row::of(record));
     }
 
-    /// Returns a client's links as they are stored: by ID, each once. Fails if one leads nowhere.
+    /// Converts a client's links to their stored form. Stored links refer to records by ID and contain no duplicates.
+    /// Fails if a link refers to a missing record.
     pub(super) fn stored_links(&self, links: &[Link]) -> Result<Vec<Link>, Error> {
         let mut stored = Vec::new();
         for link in links {
@@ -204,13 +207,15 @@ impl<T: Named> Table<T> {
         Ok(stored)
     }
 
-    /// Returns stored links as clients see them: with the present names, and without those to what was deleted.
+    /// Converts stored links to the form that clients see. Adds the current name of each record, and omits links to
+    /// deleted records.
     pub(super) fn shown_links(&self, links: &[Link]) -> Vec<Link> {
         let found = links.iter().filter_map(|link| self.get(link.id)).map(|row| row.record.names());
         found.map(|(id, name)| Link { id, name: name.to_owned() }).collect()
     }
 
-    /// Replaces a record, or creates it as `fresh` if its ID is nil. Returns it as it is stored.
+    /// Replaces a record. If the record's ID is nil, creates a new record with the ID `fresh` instead. Returns the
+    /// stored record.
     pub(super) fn set(&mut self, index: Index, fresh: Uuid, mut record: T) -> Result<Arc<T>, Error> {
         let ((given, name), kind) = (record.names(), T::KIND);
         let (id, created) = match self.get(given) {
@@ -238,7 +243,8 @@ impl<T: Named> Table<T> {
         record
     }
 
-    /// Removes a record, and returns whether it was stored. Links to it stay: no other record ever gets its ID.
+    /// Removes a record, and returns whether it was stored. Links to the record can remain, because its ID is never
+    /// reused.
     pub(super) fn remove(&mut self, id: Uuid) -> bool {
         let Some(row) = self.rows.remove(&id) else { return false };
         self.ids.remove(&row.record.names().1.to_ascii_lowercase());
@@ -247,7 +253,8 @@ impl<T: Named> Table<T> {
         true
     }
 
-    /// Adds a record from an image in which none has changed after `changed`. Records must come by ID.
+    /// Adds a record from an image. `changed` is the index of the image's last ACL change. Records must be loaded in ID
+    /// order.
     pub(in crate::state::store) fn load(&mut self, mut record: T, changed: Index) -> Result<(), &'static str> {
         let (&mut id, &mut created, &mut modified) = record.stamps();
         if self.rows.get_max().map_or(id.is_nil(), |(last, _)| *last >= id) {

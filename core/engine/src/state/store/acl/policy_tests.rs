@@ -1,4 +1,4 @@
-//! Tokens with policies and roles, and the bootstrap.
+//! Tests of tokens with policies and roles, and of the ACL bootstrap.
 
 use super::tests::{apply, destroy, restore, set, store, through_image};
 use super::*;
@@ -18,7 +18,7 @@ fn try_change(store: &mut Store, change: Change, reset_index: Index) -> (Uuid, R
     (id, apply(store, Command::Change { change: Box::new(change), stamp }).response)
 }
 
-/// Returns the ID of what the change creates.
+/// Applies a change, and returns the ID of the record that it creates.
 fn change(store: &mut Store, change: Change) -> Uuid {
     let (id, reply) = try_change(store, change, Index(0));
     reply.map(|_| id).unwrap()
@@ -53,7 +53,7 @@ fn bootstrap_works_once_and_after_each_reset() {
 }
 
 #[test]
-fn older_store_with_a_trace_of_tokens_is_bootstrapped() {
+fn older_store_that_ever_had_tokens_counts_as_bootstrapped() {
     for (id, rules, is_gone, is_open) in [
         (ANONYMOUS, "", false, true),
         (ANONYMOUS, "management", false, false),
@@ -75,7 +75,7 @@ fn older_store_with_a_trace_of_tokens_is_bootstrapped() {
 }
 
 #[test]
-fn stored_word_does_not_begin_to_mean_something() {
+fn legacy_acl_rule_stays_ignored_after_upgrade() {
     let mut store = store();
     set(&mut store, "old", r#"acl = "write""#);
     let mut store = upgraded(store);
@@ -87,7 +87,7 @@ fn stored_word_does_not_begin_to_mean_something() {
 }
 
 #[test]
-fn other_agents_are_told_what_holds_in_their_datacenter() {
+fn resolved_tokens_have_the_rules_of_each_datacenter() {
     let mut store = upgraded(store());
     let all = policy(&mut store, r#"key_prefix "a" { policy = "write" }"#, &[]);
     let east = policy(&mut store, r#"key "ab" { policy = "read" } key "e" { policy = "write" }"#, &["east"]);
@@ -119,7 +119,7 @@ fn other_agents_are_told_what_holds_in_their_datacenter() {
 }
 
 #[test]
-fn older_requests_do_not_prolong_a_token() {
+fn legacy_requests_do_not_extend_token_expiry() {
     let mut store = upgraded(store());
     let accessor = change(
         &mut store,

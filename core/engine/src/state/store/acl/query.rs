@@ -10,10 +10,10 @@ use crate::api::{Read, Response};
 use crate::id::Index;
 use crate::state::store::{QueryResult, Store, StoreChange, Topic};
 
-/// The part of access control that a query reads.
+/// The ACL records that a query reads.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TokenTopic {
-    /// All tokens, and all that they are linked to.
+    /// All tokens, and the records that they link to.
     All,
     /// The token with this ID.
     One(String),
@@ -24,7 +24,7 @@ pub enum TokenTopic {
 }
 
 impl TokenTopic {
-    /// Returns the topic of a query; `None` if the request is a write, or reads no token.
+    /// Returns the topic of a query, or `None` if the request is a write or reads no ACL record.
     #[must_use]
     pub fn of(request: &Request) -> Option<Self> {
         match request {
@@ -55,7 +55,7 @@ impl TokenTopic {
 }
 
 impl Store {
-    /// Returns the answer to a query of tokens, policies or roles; `None` for any other request.
+    /// Answers a query for tokens, policies or roles. Returns `None` for any other request.
     pub(in crate::state::store) fn query_tokens(&self, request: &Request) -> Option<QueryResult> {
         if let Request::Changes { cursor, .. } = request {
             return Some(self.changes_after(cursor));
@@ -63,7 +63,8 @@ impl Store {
         let (tables, topic) = (&self.tokens, TokenTopic::of(request)?);
         let changed = tables.changed_at(&topic).max(self.restored_at);
         let is_vacant = matches!(&topic, TokenTopic::One(id) if tables.get(id).is_none());
-        // The index of a resolved token also covers its policies and roles, and is compared with the index of a replica.
+        // The index of a resolved token must also cover the token's policies and roles. This index is also compared
+        // with the index of a replica.
         let index = if is_vacant || matches!(request, Request::Resolve { .. }) { tables.changed() } else { changed };
         let response = match (request, &topic) {
             (Request::Query { query, .. }, _) => Response::AclRecords(Read::new(tables.find(query))),
@@ -80,7 +81,7 @@ impl Store {
 }
 
 impl Tokens {
-    /// Returns whether a request lists at least so many tokens.
+    /// Returns whether a request lists tokens and the table has at least `rows` tokens.
     pub(in crate::state::store) fn lists(&self, request: &Request, rows: usize) -> bool {
         matches!(
             request,
@@ -123,7 +124,8 @@ impl Tokens {
         }
     }
 
-    /// Returns a token as [`Records`] has it. The type `management` shows as the policy that allows the same.
+    /// Converts a token to the form used in [`Records`]. The token type `management` is shown as a link to the
+    /// equivalent built-in policy.
     pub(super) fn shown_token(&self, token: &Token) -> Token {
         let mut details = token.details.clone().unwrap_or_default();
         details.accessor = token.accessor();

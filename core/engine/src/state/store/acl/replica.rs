@@ -1,4 +1,5 @@
-//! The tables of a secondary datacenter as a replica of the primary's: how pages change them, and how recent they are.
+//! The secondary datacenter's side of ACL replication. This module applies pages from the primary to the local ACL
+//! tables, and tracks how current this replica is.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,16 +10,17 @@ use crate::api::acl::{ANONYMOUS, Cursor, Page, RecordKey, Token};
 use crate::id::Index;
 use crate::state::store::Store;
 
-/// The most records that one page of a full copy deletes. The next page continues after them.
-const SWEPT_AT_ONCE: usize = 2048;
+/// The maximum number of records that a replica deletes per page during a full copy. The next page continues after the
+/// last deleted record.
+const MAX_DELETED_PER_PAGE: usize = 2048;
 
 /// The state of incremental replication.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::state::store) struct Replica {
     pub(in crate::state::store) cursor: Cursor,
-    /// The primary's index at which the tables last equalled the primary's; 0 if they never did.
+    /// The primary's index when the replica last matched the primary, or 0 if the replica has never matched.
     pub(in crate::state::store) index: Index,
-    /// Whether all tokens have been copied at least once, by pages or by a list.
+    /// Whether all tokens have been copied at least once, either incrementally or by replicating the full token list.
     pub(in crate::state::store) is_complete: bool,
 }
 
@@ -28,12 +30,12 @@ impl Tokens {
         let first = || Replica { is_complete: self.rows.contains_key(ANONYMOUS), ..Replica::default() };
         let mut replica = self.replica.clone().unwrap_or_else(first);
         if replica.cursor != page.from {
-            // A former leader has proposed the same page.
+            // A former leader already proposed the same page.
             return Vec::new();
         }
         replica.cursor = page.to.clone();
         let swept = self.missing_from(page);
-        if swept.len() == SWEPT_AT_ONCE {
+        if swept.len() == MAX_DELETED_PER_PAGE {
             replica.cursor.scan = swept.last().cloned();
         }
         let (mut touched, mut policies_changed) = (Vec::new(), false);
@@ -63,55 +65,58 @@ impl Tokens {
             None => {}
         }
         if self.replica.replace(replica).is_none() {
-            // An image leaves out tables that have never changed.
+            // Images omit tables that have never changed, so mark these tables as changed.
             self.changed = index;
         }
         touched
     }
 
-    /// Returns the first records in a page's key range that the primary does not have.
+    /// Returns the keys of the records that the replica has but the primary lacks. Searches only the page's key range,
+    /// and returns at most `MAX_DELETED_PER_PAGE` keys.
     fn missing_from(&self, page: &Page) -> Vec<RecordKey> {
         let Some(after) = &page.scanned_after else { return Vec::new() };
         let listed: BTreeSet<RecordKey> = page.written().collect();
         let keys = self.records_after(after).map(Record::key);
         let in_range = keys.take_while(|key| page.to.scan.as_ref().is_none_or(|last| key <= last));
-        in_range.filter(|key| !listed.contains(key)).take(SWEPT_AT_ONCE).collect()
+        in_range.filter(|key| !listed.contains(key)).take(MAX_DELETED_PER_PAGE).collect()
     }
 }
 
-/// The state of a replica at one moment, for comparison with a later state.
+/// A marker of the replica's state. Comparing it with a later state shows whether the replica has changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReplicaMark {
     /// The local index of the last change.
     changed: Index,
-    /// [`Store::replicated_index`].
+    /// The value of [`Store::replicated_index`].
     replicated: Index,
 }
 
 impl Store {
-    /// Returns whether all tokens of the primary have been copied at least once, so that a missing token does not exist.
+    /// Returns whether all of the primary's tokens have been copied at least once. If so, a token that is missing from
+    /// the replica does not exist.
     pub(crate) fn has_complete_replica(&self) -> bool {
-        // Every primary has the anonymous token, and list replication copies it last.
+        // Every primary has the anonymous token, and replication of the full token list copies that token last.
         self.tokens.replica.as_ref().map_or_else(|| self.token(ANONYMOUS).is_some(), |replica| replica.is_complete)
     }
 
-    /// Returns the primary's index up to which the replica has all changes; 0 if that is unknown.
+    /// Returns how far replication has progressed, as an index in the primary's log. The replica has all changes up to
+    /// this index. Returns 0 if the progress is unknown.
     pub(crate) fn replicated_index(&self) -> Index {
         self.tokens.replica.as_ref().map_or(Index(0), |replica| replica.index)
     }
 
-    /// Returns the position of incremental replication; `None` if the tables are not such a replica.
+    /// Returns the cursor of incremental replication, or `None` if the tables are not an incremental replica.
     #[must_use]
     pub fn replica_cursor(&self) -> Option<&Cursor> {
         self.tokens.replica.as_ref().map(|replica| &replica.cursor)
     }
 
-    /// Returns whether a page only confirms that the replica is up to date.
+    /// Returns whether a page confirms that the replica is up to date, and so does not need to be applied.
     pub(crate) fn is_confirmed_by(&self, page: &Page) -> bool {
         self.replica_cursor() == Some(&page.to) && page.digest == Some(self.tokens.digest())
     }
 
-    /// Returns the present state of the replica.
+    /// Returns a marker of the replica's current state.
     pub(crate) fn replica_mark(&self) -> ReplicaMark {
         ReplicaMark { changed: self.tokens.changed, replicated: self.replicated_index() }
     }
@@ -124,8 +129,9 @@ impl Store {
             || self.token_changed(id, mark) && !self.token(id).is_some_and(is_first_copy)
     }
 
-    /// Returns whether the replica knows a token better than an answer of the primary. The answer reflects the primary's `index`, and
-    /// was requested when the replica was at `mark`.
+    /// Returns whether the replica's copy of a token is at least as recent as the copy in a response from the primary.
+    /// `index` is the index that the primary reported in that response. `mark` is the state of the replica when the
+    /// request was sent.
     pub(crate) fn replica_supersedes(&self, id: &str, mark: ReplicaMark, index: Index) -> bool {
         let (is_missing, replicated) = (self.token(id).is_none(), self.replicated_index());
         if is_missing && self.token_changed(id, mark) {
@@ -137,7 +143,7 @@ impl Store {
         if replicated == Index(0) {
             return is_missing || self.token_changed(id, mark);
         }
-        // An index that went backwards belongs to a rebuilt primary.
+        // If the index decreased, the primary was rebuilt.
         replicated >= index || replicated < mark.replicated
     }
 
@@ -147,7 +153,7 @@ impl Store {
     }
 
     fn token_changed(&self, id: &str, mark: ReplicaMark) -> bool {
-        // A restoration replaces the copies of list replication.
+        // A restore replaces the tokens that were copied by replicating the full token list.
         let replaced = if self.tokens.replica.is_some() { Index(0) } else { self.restored_at };
         self.tokens.changed > mark.changed
             && self.tokens.changed_at(&TokenTopic::One(id.to_owned())).max(replaced) > mark.changed

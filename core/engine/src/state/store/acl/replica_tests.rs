@@ -1,4 +1,4 @@
-//! Replication between two stores.
+//! Tests of ACL replication between two stores.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -92,7 +92,7 @@ fn assert_survives_an_image(store: &Store) {
 }
 
 #[test]
-fn deletion_overtakes_a_full_copy_and_a_bulk_of_writes() {
+fn deletion_overtakes_a_full_copy_and_bulk_writes() {
     let (mut primary, mut replica) = (with_tokens("t", 2500), upgraded(Protocol::V10));
     step(&primary, &mut replica);
     assert!(replica.token("t00001").is_some() && !replica.has_complete_replica());
@@ -108,7 +108,7 @@ fn deletion_overtakes_a_full_copy_and_a_bulk_of_writes() {
 
 #[test]
 fn replica_follows_a_rebuilt_primary() {
-    // The new history is shorter, as long, and longer.
+    // The new history is shorter than, as long as, or longer than the old one.
     for (before, after) in [(2500, 3), (5, 5), (5, 9)] {
         let mut replica = upgraded(Protocol::V10);
         sync(&with_tokens("old", before), &mut replica);
@@ -127,7 +127,7 @@ fn repeated_page_does_not_resurrect_a_token() {
 }
 
 #[test]
-fn restoration_leaves_a_replica_alone_until_it_is_detached() {
+fn restore_keeps_a_replica_until_it_is_detached() {
     let (mut replica, planted) = (upgraded(Protocol::V10), with_tokens("planted", 1));
     sync(&with_tokens("t", 1), &mut replica);
     restore(&mut replica, &planted);
@@ -139,7 +139,7 @@ fn restoration_leaves_a_replica_alone_until_it_is_detached() {
 }
 
 #[test]
-fn upgrade_does_not_reopen_the_bootstrap_after_a_restoration() {
+fn upgrade_does_not_reopen_the_bootstrap_after_a_restore() {
     for is_restored in [false, true] {
         let mut store = upgraded(Protocol::V7);
         if is_restored {
@@ -192,7 +192,7 @@ fn auth(store: &mut Store, command: AuthCommand) -> Reply {
     store.apply(store.index().next(), store::Command::Acl(command)).response
 }
 
-/// Creates the auth method `m` with one rule, and returns a login with it.
+/// Creates the auth method `m` with one rule, and returns a verified login for that method.
 fn add_method(store: &mut Store) -> VerifiedLogin {
     auth(store, AuthCommand::SetMethod(AuthMethod { name: "m".to_owned(), ..AuthMethod::default() })).unwrap();
     auth(store, AuthCommand::SetRule(BindingRule { auth_method: "m".to_owned(), ..BindingRule::default() })).unwrap();
@@ -231,7 +231,7 @@ fn replication_neither_sends_nor_deletes_local_tokens() {
 }
 
 #[test]
-fn restore_in_a_secondary_replaces_its_own_records_and_keeps_the_replica() {
+fn restore_in_a_secondary_replaces_local_records_and_keeps_the_replica() {
     let (primary, mut replica) = (with_tokens("t", 3), upgraded(Protocol::V10));
     catch_up(&primary, &mut replica);
     let login = add_method(&mut replica);

@@ -1,4 +1,5 @@
-//! What a token allows: its own rules, and those of its identities, policies and roles as they are at that moment.
+//! Computes a token's permissions. They come from the token's own rules, and from the current rules of its identities,
+//! policies and roles.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
@@ -14,19 +15,19 @@ static EVERYTHING: LazyLock<RuleSet> = LazyLock::new(|| RuleSet::for_everything(
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scope<'a> {
     pub(crate) datacenter: &'a str,
-    /// Whether it is the one that keeps the tokens.
+    /// Whether this is the primary datacenter, which stores the tokens.
     pub(crate) keeps_tokens: bool,
-    /// Whether what no rule is about is allowed there.
+    /// Whether this datacenter allows requests that no rule covers.
     pub(crate) allows_by_default: bool,
 }
 
-/// Rules with what they mean.
+/// A rule set together with its parsed form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::state::store) struct Parsed {
     written: RuleSet,
-    /// `None` if they cannot be read: then a token that has them allows nothing.
+    /// The parsed rules, or `None` if they cannot be parsed. A token with unparsable rules allows nothing.
     policy: Option<Arc<Policy>>,
-    /// Whether some of them count as absent.
+    /// Whether some rules are ignored because they refer to unknown resources.
     has_unknown: bool,
     allows_everything: bool,
 }
@@ -42,13 +43,13 @@ impl Parsed {
         Self::of(EVERYTHING.clone())
     }
 
-    fn holds_in(&self, datacenter: &str) -> bool {
+    fn applies_in(&self, datacenter: &str) -> bool {
         let only = &self.written.datacenters;
         only.is_empty() || only.iter().any(|name| name.eq_ignore_ascii_case(datacenter))
     }
 }
 
-/// A token with the rules that it has by itself.
+/// A token with its parsed rules. The rules of linked policies and roles are not included.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct TokenRow {
     pub(super) token: Arc<Token>,
@@ -71,41 +72,42 @@ impl TokenRow {
         Self { rules: written.into_iter().map(Parsed::of).collect(), token, holder }
     }
 
-    /// Returns whether it allows nothing, as its rules cannot be read.
-    pub(super) fn is_useless(&self) -> bool {
+    /// Returns whether the token's rules cannot be parsed, in which case it allows nothing.
+    pub(super) fn is_unparsable(&self) -> bool {
         self.rules.iter().any(|rules| rules.policy.is_none())
     }
 
-    /// Returns whether some of its rules count as absent.
-    pub(super) fn is_misunderstood(&self) -> bool {
+    /// Returns whether some of the token's rules refer to unknown resources and are ignored.
+    pub(super) fn has_unknown_rules(&self) -> bool {
         self.rules.iter().any(|rules| rules.has_unknown)
     }
 }
 
-/// Returns what a token allows of which a server has told. It fails as [`Tokens::authority`] does.
+/// Returns the permissions of a token that a server has already resolved. Fails in the same cases as
+/// [`Tokens::authority`].
 pub(crate) fn authority_of(token: &Arc<Token>, scope: Scope<'_>) -> Result<Authority, Error> {
     Tokens::default().authority(&TokenRow::of(Arc::clone(token)), scope)
 }
 
-/// Returns why the rules of a token cannot be read; `None` if they can.
+/// Returns the parse error of a token's rules, or `None` if they are valid.
 pub(crate) fn flaw_of(token: &Token) -> Option<BadRules> {
     Policy::parse_as(&token.rules, token.syntax).err().filter(|_| token.kind == Kind::Client)
 }
 
 impl Tokens {
-    /// Returns all rules of a token, in whichever datacenters they hold.
+    /// Returns all rules of a token, regardless of the datacenters in which they apply.
     fn rules_of<'a>(&'a self, row: &'a TokenRow) -> impl Iterator<Item = &'a Parsed> + Clone {
         let grants = row.token.details.iter().map(|details| &details.grants);
         let roles = grants.clone().flat_map(|grants| &grants.roles).filter_map(|link| self.roles.get(link.id));
         let links = grants.chain(roles.clone().map(|role| &role.record.grants)).flat_map(|grants| &grants.policies);
-        // Several roles may share a policy, which counts once.
+        // Several roles may share a policy. Count each policy once.
         let mut seen = BTreeSet::new();
         let ids: Vec<_> = links.map(|link| link.id).filter(|id| seen.insert(*id)).collect();
         let of_policies = ids.into_iter().filter_map(|id| self.policies.get(id)).flat_map(|policy| policy.rules.iter());
         row.rules.iter().chain(roles.flat_map(|role| role.rules.iter())).chain(of_policies)
     }
 
-    /// Returns what a token allows until it expires. Fails if it is local to another datacenter.
+    /// Returns a token's permissions, without checking its expiry. Fails if the token is local to another datacenter.
     pub(super) fn authority(&self, row: &TokenRow, scope: Scope<'_>) -> Result<Authority, Error> {
         let is_original = |details: &TokenDetails| details.stored_locally && details.resolved.is_none();
         let is_here = |only: &str| match only {
@@ -115,7 +117,7 @@ impl Tokens {
         if !row.token.details.as_ref().and_then(|details| details.local_to.as_deref()).is_none_or(is_here) {
             return Err(Error::UnknownToken);
         }
-        let rules = self.rules_of(row).filter(|rules| rules.holds_in(scope.datacenter));
+        let rules = self.rules_of(row).filter(|rules| rules.applies_in(scope.datacenter));
         let authority = if allow_everything(rules.clone()) {
             Authority::everything()
         } else if let Some(policies) = rules.map(|rules| rules.policy.clone()).collect() {
@@ -126,7 +128,8 @@ impl Tokens {
         Ok(authority.held_by(Arc::clone(&row.holder)))
     }
 
-    /// Returns the replicated tokens [resolved](Self::resolved). The rules of each combination of policies and roles are merged once.
+    /// Returns all replicated tokens in [resolved](Self::resolved) form. If several tokens link to the same policies
+    /// and roles, those rules are merged only once.
     pub(super) fn all_resolved(&self) -> Vec<Arc<Token>> {
         let ids = |links: &[Link]| links.iter().map(|link| link.id).collect::<Vec<_>>();
         let mut models = BTreeMap::new();
@@ -143,9 +146,12 @@ impl Tokens {
         self.rows.values().filter(|row| !row.token.is_stored_locally()).map(resolve).collect()
     }
 
-    /// Returns a token that allows the same without any policies or roles: for other agents, and for requests of Consul 0.7.
+    /// Returns an equivalent token that has no links to policies or roles. Servers send this form to other agents, and
+    /// Consul 0.7 endpoints return it.
     ///
-    /// Whoever knows no details goes by its type and its own rules, in whatever datacenter. These allow no more than the token does in any.
+    /// Agents older than protocol 9 ignore the token's details. They use `kind` and `rules`, no matter which datacenter
+    /// they are in. These two fields therefore grant a permission only if the token has that permission in all
+    /// datacenters.
     pub(super) fn resolved(&self, row: &TokenRow) -> Arc<Token> {
         let stands_alone = |details: &TokenDetails| details.grants == Grants::default() && details.local_to.is_none();
         let Some(details) = row.token.details.as_deref().filter(|details| !stands_alone(details)) else {
@@ -167,12 +173,13 @@ impl Tokens {
     }
 }
 
-/// Returns whether rules are those of a management token. Any others beside them may deny something.
+/// Returns whether the rules are exactly those of a management token. Any additional rule could deny something.
 fn allow_everything<'a>(mut all: impl Iterator<Item = &'a Parsed>) -> bool {
     all.next().is_some_and(|first| first.allows_everything) && all.all(|rules| rules.allows_everything)
 }
 
-/// Returns one text that allows what rules do in every datacenter; `None` if a token cannot have it.
+/// Merges rules into one text. The text grants a permission only if the rules grant it in every datacenter. Returns
+/// `None` if a rule is unparsable or the text is too long for a token.
 fn merged<'a>(all: impl Iterator<Item = &'a Parsed>) -> Option<String> {
     let mut merged = Policy::default();
     for rules in all {

@@ -1,4 +1,4 @@
-//! What tokens allow, and what is told of them.
+//! Tests of the token table: permissions, query results, images and restores.
 
 use super::*;
 use crate::api::acl::Request;
@@ -89,7 +89,7 @@ fn token_keeps_create_index_and_leaves_tombstone() {
 }
 
 #[test]
-fn provided_token_replaces_none() {
+fn provide_does_not_replace_an_existing_token() {
     let mut store = store();
     let provide = || Command::Provide(token("a", "management"));
     assert_eq!(
@@ -158,9 +158,9 @@ fn invalid_rules_allow_nothing() {
 }
 
 #[test]
-fn token_with_unreadable_rules_is_stored_and_useless() {
+fn token_with_unparsable_rules_is_stored_and_allows_nothing() {
     let deep = "a ".repeat(31_360) + "{}";
-    let useless = |store: &Store| store.useless_tokens().clone().into_iter().collect::<Vec<_>>();
+    let unparsable = |store: &Store| store.unparsable_tokens().clone().into_iter().collect::<Vec<_>>();
     let mut store = store();
     for (id, rules) in [("a", "key \"\" { policy = \"write\" }"), ("b", &deep), ("c", ""), ("m", "management")] {
         set(&mut store, id, rules);
@@ -168,17 +168,17 @@ fn token_with_unreadable_rules_is_stored_and_useless() {
     set(&mut store, "a", &deep);
     let expected = vec![("a".to_owned(), Index(6)), ("b".to_owned(), Index(3))];
     for store in [store.clone(), through_image(&store, 100).unwrap()] {
-        assert_eq!(useless(&store), expected);
+        assert_eq!(unparsable(&store), expected);
         assert_eq!(store.token("a").map(|token| token.rules.len()), Some(deep.len()));
         assert!(!store.authority(Some("a"), true).unwrap().may_read_key(b"k"));
     }
     assert_eq!(flaw_of(store.token("c").unwrap()), None);
     set(&mut store, "a", "");
     destroy(&mut store, "b");
-    assert_eq!(useless(&store), []);
+    assert_eq!(unparsable(&store), []);
 }
 
-/// As an image has it, and back.
+/// Encodes a store as an image and decodes it again.
 pub(super) fn through_image(store: &Store, piece_bytes: usize) -> Result<Store, image::Damaged> {
     let mut decoder = Decoder::new();
     Encoder::new(Bytes::new(), store.clone(), piece_bytes).try_for_each(|piece| decoder.feed(&piece))?;
@@ -209,7 +209,7 @@ fn image_holds_tokens_and_tombstones() {
 }
 
 #[test]
-fn restoration_replaces_tokens() {
+fn restore_replaces_tokens() {
     let mut store = store();
     set(&mut store, "own", "");
     destroy(&mut store, "a");

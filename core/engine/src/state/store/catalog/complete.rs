@@ -1,20 +1,20 @@
-//! Completes registrations before they enter the log: IDs that are missing follow from names.
+//! Validates and completes registrations before they enter the log. A missing ID defaults to the name.
 //!
-//! What a registration says of a node or service that is not there, the store judges when it applies it.
+//! References to missing nodes or services are checked later, when the store applies the registration.
 
 use crate::api::Error;
 use crate::api::catalog::{Check, Registration, Service};
 use crate::api::health::{CRITICAL, PASSING, UNKNOWN, WARNING};
 
-/// Returns a registration with its IDs filled in.
+/// Validates a registration, and returns it with its IDs filled in.
 ///
 /// # Errors
-/// Fails if it lacks what it must say, or a check has a status that is none.
+/// Fails if a required field is missing, or if a check has an invalid status.
 pub(crate) fn registration(registration: &Registration) -> Result<Registration, Error> {
     if registration.node.address.is_empty() { Err(Error::MissingNodeOrAddress) } else { keeping_node(registration) }
 }
 
-/// Completes a registration that needs no address, as it leaves its node as it is.
+/// Validates and completes a registration that leaves its node unchanged. Such a registration needs no node address.
 pub(crate) fn keeping_node(registration: &Registration) -> Result<Registration, Error> {
     let mut registration = registration.clone();
     if registration.node.name.is_empty() {
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn names_stand_for_ids_and_something_must_have_one() {
+    fn ids_default_to_names_and_names_are_required() {
         let mut given = of_node("a", "x");
         given.service = Some(Service { name: "web".to_owned(), ..Service::default() });
         given.checks = vec![Check { name: "up".to_owned(), ..Check::default() }];
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_check_has_a_documented_status_or_none_yet() {
+    fn check_status_must_be_known_or_empty() {
         let mut given = of_node("a", "x");
         for (status, is_known) in [
             ("", true),

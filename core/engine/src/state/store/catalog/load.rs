@@ -1,4 +1,4 @@
-//! Loads the catalog from the rows of an image, and returns them in the same order.
+//! Loads the catalog from the rows of an image, and iterates over the catalog in the same order for encoding.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -11,27 +11,27 @@ use crate::api::coordinate::NodeCoordinate;
 use crate::id::Index;
 use crate::state::store::table::after;
 
-const WRITTEN: &str = "a catalog entry has an invalid create or modify index";
+const INVALID_INDEX: &str = "a catalog entry has an invalid create or modify index";
 const ORDER: &str = "catalog entries are out of order";
 const NO_NODE: &str = "a service or check is registered on a node that does not exist";
 
 impl Catalog {
-    /// Returns an empty catalog with the totals of an image, whose rows follow.
+    /// Creates an empty catalog with the indexes from an image's header. The rows are loaded afterwards.
     pub(in crate::state::store) fn with_totals(changed: Index, floor: Index) -> Self {
         Self { modify_indexes: ModifyIndexes::above(floor), changed, ..Self::default() }
     }
 
-    /// Returns the newest of the reaped modify indexes.
+    /// Returns the floor, which is the index of the newest reaped tombstone.
     pub(in crate::state::store) fn floor(&self) -> Index {
         self.modify_indexes.floor()
     }
 
-    /// Returns the nodes after this one, by name; without one, all nodes.
+    /// Returns the nodes in name order, starting after `name` if given.
     pub(in crate::state::store) fn nodes_after(&self, name: Option<&Name>) -> impl Iterator<Item = (&Name, &Node)> {
         after(&self.nodes, name).map(|(name, row)| (name, &*row.node))
     }
 
-    /// Returns the services after this one, by node and ID; without one, all services.
+    /// Returns the services ordered by node and ID, starting after `path` if given.
     pub(in crate::state::store) fn services_after<'a>(
         &'a self,
         path: Option<&'a Path>,
@@ -44,7 +44,7 @@ impl Catalog {
         rest.chain(others).map(|(node, (id, service))| ((node.clone(), id.clone()), &**service))
     }
 
-    /// Returns the checks after this one, by node and ID; without one, all checks.
+    /// Returns the checks ordered by node and ID, starting after `path` if given.
     pub(in crate::state::store) fn checks_after<'a>(
         &'a self,
         path: Option<&'a Path>,
@@ -56,7 +56,7 @@ impl Catalog {
         rest.chain(others).map(|(node, (id, check))| ((node.clone(), id.clone()), &**check))
     }
 
-    /// Returns the checks with definitions after this one, by node and ID; without one, all of them.
+    /// Returns the checks that have a definition, ordered by node and ID. Starts after `path` if given.
     pub(in crate::state::store) fn definitions_after(
         &self,
         path: Option<&Path>,
@@ -73,7 +73,7 @@ impl Catalog {
         })
     }
 
-    /// Returns the services with details after this one, by node and ID; without one, all of them.
+    /// Returns the services that have details, ordered by node and ID. Starts after `path` if given.
     pub(in crate::state::store) fn details_after(
         &self,
         path: Option<&Path>,
@@ -90,7 +90,7 @@ impl Catalog {
         })
     }
 
-    /// Returns the coordinates after this node's, by name; without one, all coordinates.
+    /// Returns the coordinates ordered by node name, starting after `name` if given.
     pub(in crate::state::store) fn coordinates_after(
         &self,
         name: Option<&Name>,
@@ -98,7 +98,7 @@ impl Catalog {
         after(&self.coordinates.by_node, name).map(|(name, coordinate)| (name, &**coordinate))
     }
 
-    /// Returns the modify indexes after this topic's; without one, all of them.
+    /// Returns the modify indexes in topic order, starting after `topic` if given.
     pub(in crate::state::store) fn modify_indexes_after(
         &self,
         topic: Option<&CatalogTopic>,
@@ -117,7 +117,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Adds a service from an image. All nodes must be loaded before.
+    /// Adds a service from an image. All nodes must be loaded first.
     pub(in crate::state::store) fn load_service(&mut self, service: Service) -> Result<(), &'static str> {
         self.check_indexes(service.create_index, service.modify_index)?;
         let path = (Name::of(&service.node), Name::of(&service.id));
@@ -132,7 +132,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Adds a check from an image. All services must be loaded before.
+    /// Adds a check from an image. All services must be loaded first.
     pub(in crate::state::store) fn load_check(&mut self, check: Check) -> Result<(), &'static str> {
         self.check_indexes(check.create_index, check.modify_index)?;
         let path = (Name::of(&check.node), Name::of(&check.id));
@@ -147,7 +147,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Adds the definition of a check from an image. The check must be loaded before.
+    /// Adds a check's definition from an image. The check must be loaded first.
     pub(in crate::state::store) fn load_definition(
         &mut self,
         path: Path,
@@ -162,7 +162,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Adds the details of a service from an image. The service must be loaded before.
+    /// Adds a service's details from an image. The service must be loaded first.
     pub(in crate::state::store) fn load_details(
         &mut self,
         path: Path,
@@ -176,7 +176,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Adds a coordinate from an image. All nodes must be loaded before.
+    /// Adds a coordinate from an image. All nodes must be loaded first.
     pub(in crate::state::store) fn load_coordinate(&mut self, node: NodeCoordinate) -> Result<(), &'static str> {
         let name = Name::of(&node.node);
         if !self.nodes.contains_key(&name) {
@@ -189,7 +189,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Adds a modify index from an image. All other rows must be loaded before.
+    /// Adds a modify index from an image. All other rows must be loaded first.
     pub(in crate::state::store) fn load_modify_index(
         &mut self,
         topic: CatalogTopic,
@@ -200,10 +200,10 @@ impl Catalog {
             return Err(ORDER);
         }
         if index == Index(0) || (vacant && index <= self.modify_indexes.floor()) {
-            return Err("a catalog topic has an invalid modify index");
+            return Err("a catalog index for blocking queries is out of range");
         }
         if topic != CatalogTopic::Coordinates && index > self.changed {
-            return Err("a catalog topic has a higher modify index than the catalog");
+            return Err("a catalog index for blocking queries is higher than the catalog's modify index");
         }
         self.modify_indexes.set(topic, index, vacant);
         Ok(())
@@ -211,6 +211,6 @@ impl Catalog {
 
     fn check_indexes(&self, created: Index, modified: Index) -> Result<(), &'static str> {
         let possible = created > Index(0) && created <= modified && modified <= self.changed;
-        if possible { Ok(()) } else { Err(WRITTEN) }
+        if possible { Ok(()) } else { Err(INVALID_INDEX) }
     }
 }

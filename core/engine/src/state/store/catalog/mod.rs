@@ -1,16 +1,16 @@
-//! The catalog: nodes, their services, the checks of both, and their coordinates.
+//! The catalog: nodes, their services, the checks of nodes and services, and node coordinates.
 //!
-//! Each node's row holds its services and checks; beside the nodes there are indexes by service and by state.
-//! `tables.rs` keeps both consistent, `register.rs` applies changes, `txn.rs` those of transactions, and `query.rs`
-//! answers queries.
+//! Each node's row holds the node's services and checks. Secondary indexes find them by service name and by check
+//! status. `tables.rs` keeps the rows and indexes consistent, `register.rs` applies registrations, `txn.rs` applies
+//! transaction operations, and `query.rs` answers queries.
 //!
 //! # Indexes
 //!
-//! Each [`CatalogTopic`] has a *modify index*: the index at which its results last changed. A change raises the index
-//! of the topics that it affects and no others, so a query of one service returns the same index until that service
-//! changes, whatever else is written. Modify indexes are precise up to filters: see [`CatalogTopic`].
+//! Each [`CatalogTopic`] has a *modify index*, which is the index at which its results last changed. A change raises
+//! only the indexes of the topics that it affects. A query for one service therefore returns the same index until that
+//! service changes, regardless of other writes. Modify indexes ignore a query's filters (see [`CatalogTopic`]).
 //!
-//! An empty result has the index of the catalog's last change, as with keys.
+//! As with keys, an empty result reports the index of the table's last change.
 
 pub(crate) mod complete;
 mod load;
@@ -44,11 +44,13 @@ type Path = (Name, Name);
 
 /// The catalog. Cloning is O(1). Invariants:
 ///
-/// - `instances` and `checks` hold every service, and every check with a service's name, by that name, `states` every
-///   check by its status; and no set in them is empty;
-/// - `defined` holds every check that has a definition, and `detailed` every service that has details;
-/// - every coordinate belongs to an existing node;
-/// - for each node, service and check `1 <= create_index <= modify_index <= changed`.
+/// - `instances` contains every service, and `checks` contains every check that has a service name. Both are keyed by
+///   service name.
+/// - `states` contains every check, keyed by status.
+/// - No set in `instances`, `checks` or `states` is empty.
+/// - `defined` contains every check that has a definition, and `detailed` contains every service that has details.
+/// - Every coordinate belongs to an existing node.
+/// - For each node, service and check, `1 <= create_index <= modify_index <= changed`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::state::store) struct Catalog {
     nodes: OrdMap<Name, Arc<Row>>,
@@ -59,7 +61,7 @@ pub(in crate::state::store) struct Catalog {
     detailed: OrdSet<Path>,
     coordinates: Coordinates,
     modify_indexes: ModifyIndexes,
-    /// The index of the last change of anything but coordinates.
+    /// The index of the last change, excluding changes to coordinates.
     changed: Index,
 }
 
@@ -69,7 +71,7 @@ struct Coordinates {
     by_node: OrdMap<Name, Arc<NodeCoordinate>>,
 }
 
-/// All numbers in a valid coordinate are finite.
+/// `Eq` is valid despite the floats, because all numbers in a valid coordinate are finite.
 impl Eq for Coordinates {}
 
 impl Catalog {
@@ -78,7 +80,7 @@ impl Catalog {
         self.row(name).map(|row| &row.node)
     }
 
-    /// Returns the node that `node` names, by its name or else by its ID.
+    /// Looks up the stored version of `node` by name, or by ID if the name is empty.
     pub(in crate::state::store) fn find_node(&self, node: &Node) -> Option<&Arc<Node>> {
         if node.name.is_empty() && !node.id.is_empty() {
             return self.nodes().find(|known| known.id.eq_ignore_ascii_case(&node.id));
@@ -91,17 +93,17 @@ impl Catalog {
         self.row(node)?.services.get(&Name::of(id))
     }
 
-    /// Returns all nodes by name.
+    /// Returns all nodes, sorted by name.
     pub(in crate::state::store) fn nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
         self.nodes.values().map(|row| &row.node)
     }
 
-    /// Returns the services of a node by ID.
+    /// Returns the services of a node, sorted by ID.
     pub(in crate::state::store) fn services_of(&self, node: &str) -> impl Iterator<Item = &Arc<Service>> {
         self.row(node).into_iter().flat_map(|row| row.services.values())
     }
 
-    /// Returns the checks of a node and of its services by ID.
+    /// Returns the checks of a node and of its services, sorted by ID.
     pub(in crate::state::store) fn checks_of(&self, node: &str) -> impl Iterator<Item = &Arc<Check>> {
         self.row(node).into_iter().flat_map(|row| row.checks.values())
     }
@@ -116,12 +118,12 @@ impl Catalog {
         self.coordinates.by_node.get(&Name::of(node)).map(|node| &node.coordinate)
     }
 
-    /// Returns the index of the last change of anything but coordinates; 0 if there was none.
+    /// Returns the index of the last change, or 0 if there was none. Changes to coordinates do not count.
     pub(in crate::state::store) fn changed(&self) -> Index {
         self.changed
     }
 
-    /// Returns whether the catalog was never changed.
+    /// Returns whether the catalog has never been changed.
     pub(in crate::state::store) fn is_unchanged(&self) -> bool {
         self.changed == Index(0)
     }
@@ -131,7 +133,7 @@ impl Catalog {
         self.modify_indexes.reap(up_to);
     }
 
-    /// Returns the number of tombstones: topics that have a modify index but no result.
+    /// Returns the number of tombstones. A tombstone is the modify index of a topic that has no results.
     pub(in crate::state::store) fn tombstone_len(&self) -> usize {
         self.modify_indexes.tombstones()
     }
@@ -146,8 +148,8 @@ impl Catalog {
         self.modify_indexes.oldest()
     }
 
-    /// Returns the catalog after a restoration at `index`, which changes every topic. No index from before is ever
-    /// reported again, so none needs to be kept.
+    /// Returns the catalog after a restore at `index`. The restore counts as a change to every topic. All modify
+    /// indexes are dropped, because queries never again report an index below `index`.
     pub(in crate::state::store) fn restored(self, index: Index) -> Self {
         Self { modify_indexes: ModifyIndexes::default(), changed: index, ..self }
     }

@@ -1,7 +1,8 @@
-//! The modify index of each topic of the catalog, and the tombstones of empty topics.
+//! The modify index of each catalog topic, and the tombstones of empty topics.
 //!
-//! The modify index of a topic without results is its tombstone: `store/tombstone.rs` explains why there must be one.
-//! Old tombstones are reaped, and only the index of the newest reaped one is kept: the floor.
+//! If a topic has no results, its modify index serves as its tombstone. `store/tombstone.rs` explains why tombstones
+//! are needed. Old tombstones are reaped. Only the index of the newest reaped tombstone is kept, and this index is
+//! called the *floor*.
 
 use imbl::{OrdMap, OrdSet};
 
@@ -11,8 +12,8 @@ use crate::state::store::table::after;
 
 /// The modify indexes of all topics. Invariants:
 ///
-/// - `vacant` holds exactly the modify indexes of topics without results;
-/// - all indexes in `vacant` are above `floor`.
+/// - `vacant` holds exactly the modify indexes of the topics without results.
+/// - All indexes in `vacant` are above `floor`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ModifyIndexes {
     by_subject: OrdMap<CatalogTopic, Index>,
@@ -21,7 +22,7 @@ pub(super) struct ModifyIndexes {
 }
 
 impl ModifyIndexes {
-    /// Returns an empty table whose tombstones up to `floor` were reaped.
+    /// Creates an empty table in which all tombstones up to `floor` count as reaped.
     pub(super) fn above(floor: Index) -> Self {
         Self { floor, ..Self::default() }
     }
@@ -31,10 +32,10 @@ impl ModifyIndexes {
         self.by_subject.get(topic).copied().unwrap_or(self.floor)
     }
 
-    /// Sets the modify index of a topic. `vacant` tells whether it has no results now.
+    /// Sets the modify index of a topic. `vacant` is true if the topic has no results after the change.
     pub(super) fn set(&mut self, topic: CatalogTopic, index: Index, vacant: bool) {
         if let Some(previous) = self.by_subject.insert(topic.clone(), index) {
-            // Most were not vacant; checking first avoids copying a path.
+            // Most topics were not vacant. Checking first avoids copying a path of the tree.
             let previous = (previous, topic.clone());
             if self.vacant.contains(&previous) {
                 self.vacant.remove(&previous);
@@ -54,7 +55,7 @@ impl ModifyIndexes {
         }
     }
 
-    /// Returns the index of the newest reaped tombstone; 0 if there was none.
+    /// Returns the index of the newest reaped tombstone, or 0 if none was reaped.
     pub(super) fn floor(&self) -> Index {
         self.floor
     }
@@ -74,12 +75,12 @@ impl ModifyIndexes {
         self.vacant.len()
     }
 
-    /// Returns the last topic with a modify index.
+    /// Returns the last topic in sort order. Only topics that have a modify index are considered.
     pub(super) fn last(&self) -> Option<&CatalogTopic> {
         self.by_subject.get_max().map(|(topic, _)| topic)
     }
 
-    /// Returns the modify indexes after this topic's, by topic; without one, all of them.
+    /// Returns the modify indexes in topic order, starting after `topic` if given.
     pub(super) fn after(&self, topic: Option<&CatalogTopic>) -> impl Iterator<Item = (&CatalogTopic, &Index)> {
         after(&self.by_subject, topic)
     }

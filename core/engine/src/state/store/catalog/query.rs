@@ -1,4 +1,4 @@
-//! Queries of the catalog.
+//! Evaluates catalog, health and coordinate queries against the catalog.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -22,7 +22,7 @@ impl Catalog {
         self.modify_indexes.of(topic)
     }
 
-    /// Gives a check that is read the tags that its service has.
+    /// Copies the tags of a check's service into the check, for query results.
     pub(in crate::state::store) fn add_service_tags(&self, check: &mut Arc<Check>) {
         let tags = self.service(&check.node, &check.service_id).and_then(|service| service.tags.as_ref());
         if let Some(tags) = tags.filter(|tags| !tags.is_empty()) {
@@ -30,7 +30,8 @@ impl Catalog {
         }
     }
 
-    /// Returns whether a topic has no results. The lists of everything count as results even if they are empty.
+    /// Returns whether a topic is vacant, which means that it has no results. Catalog-wide topics are never vacant,
+    /// even if their list is empty.
     pub(in crate::state::store) fn is_vacant(&self, topic: &CatalogTopic) -> bool {
         match topic {
             CatalogTopic::Nodes | CatalogTopic::ServiceNames | CatalogTopic::Coordinates | CatalogTopic::AnyState => {
@@ -44,7 +45,7 @@ impl Catalog {
         }
     }
 
-    /// Returns whether at least `count` rows are under a topic.
+    /// Returns whether a topic covers at least `count` rows.
     pub(in crate::state::store) fn has_rows(&self, topic: &CatalogTopic, count: usize) -> bool {
         let rows = match topic {
             CatalogTopic::Nodes | CatalogTopic::Coordinates => self.nodes.len(),
@@ -65,7 +66,7 @@ impl Catalog {
         rows >= count
     }
 
-    /// Returns the results of a query; `None` if it is not about the catalog, or a write.
+    /// Returns the results of a query, or `None` if the request is not a catalog read.
     pub(in crate::state::store) fn find(&self, query: StoreQuery<'_>) -> Option<Response> {
         use crate::api::coordinate::Request as Coordinate;
         Some(match query {
@@ -183,7 +184,8 @@ impl Catalog {
         self.near(filter, checks, |check: &Arc<Check>| &check.node)
     }
 
-    /// Returns the instances of a service by node and ID, each with its row and the ID under which it is stored there.
+    /// Returns the matching instances of a service, ordered by node and ID. Each item has the node's row, the service,
+    /// and the service's normalized ID.
     fn rows_of<'a>(
         &'a self,
         name: &Name,
@@ -200,8 +202,8 @@ impl Catalog {
         })
     }
 
-    /// Sorts results by distance if the filter says so and the coordinate is known. Those without a coordinate come
-    /// last; equally distant ones keep their order.
+    /// Sorts results by distance from the filter's `near` node, if that node has a coordinate. Results without a
+    /// coordinate come last. The sort is stable.
     fn near<T>(&self, filter: &Filter, mut found: Vec<T>, node: impl Fn(&T) -> &str) -> Vec<T> {
         let Some(from) = filter.near.as_deref().and_then(|near| self.coordinate(near)) else { return found };
         let far = |item: &T| self.coordinate(node(item)).map_or(Duration::MAX, |coordinate| distance(from, coordinate));
@@ -214,7 +216,7 @@ fn has_meta(node: &Node, expected: &Meta) -> bool {
     expected.iter().all(|(key, value)| node.meta.get(key) == Some(value))
 }
 
-/// Returns whether a service has a tag, without regard to case. `tag` must be in lower case.
+/// Returns whether a service has a tag, ignoring case. `tag` must be lowercase.
 fn has_tag(service: &Service, tag: &str) -> bool {
     service.tags.iter().flatten().any(|own| own.eq_ignore_ascii_case(tag) || own.to_lowercase() == tag)
 }

@@ -16,21 +16,21 @@ use crate::protocol::Protocol;
 pub(in crate::state::store) type Topics = BTreeSet<CatalogTopic>;
 
 impl Catalog {
-    /// Applies a registration. What exists and does not differ keeps its indexes. If anything has changed, the node's
-    /// modify index moves.
+    /// Applies a registration. Unchanged rows keep their indexes. If anything changes, the node's modify index
+    /// advances.
     ///
     /// # Errors
-    /// Fails, and changes nothing, if any part is invalid: a check of a node or service that does not exist, or
-    /// something without an ID.
+    /// Fails without changing anything if a service or check has no ID, or if a check refers to a missing node or
+    /// service.
     pub(in crate::state::store) fn register(
         &mut self,
         index: Index,
         registration: Registration,
-        in_force: Protocol,
+        active_protocol: Protocol,
     ) -> Result<Topics, Error> {
         let mut next = self.clone();
         let mut topics = Topics::new();
-        next.apply_registration(index, registration, in_force, &mut topics)?;
+        next.apply_registration(index, registration, active_protocol, &mut topics)?;
         if !topics.is_empty() {
             *self = next;
             self.set_modify_indexes(index, &topics);
@@ -38,7 +38,7 @@ impl Catalog {
         Ok(topics)
     }
 
-    /// Deregisters a node, service or check. One that does not exist counts as removed.
+    /// Deregisters a node, service or check. Deregistering a missing row has no effect.
     pub(in crate::state::store) fn deregister(&mut self, index: Index, what: &Deregistration) -> Topics {
         let mut topics = Topics::new();
         let node = Name::of(&what.node);
@@ -69,7 +69,7 @@ impl Catalog {
         topics
     }
 
-    /// Moves the modify indexes of the topics that a change affects, once it is complete.
+    /// Advances the modify indexes of the topics that a change affected. Must be called after the change is complete.
     pub(in crate::state::store) fn set_modify_indexes(&mut self, index: Index, topics: &Topics) {
         for topic in topics {
             let vacant = self.is_vacant(topic);
@@ -84,7 +84,7 @@ impl Catalog {
         &mut self,
         index: Index,
         registration: Registration,
-        in_force: Protocol,
+        active_protocol: Protocol,
         topics: &mut Topics,
     ) -> Result<(), Error> {
         let Registration { node, service, checks } = registration;
@@ -94,7 +94,7 @@ impl Catalog {
         }
         self.register_node(index, name.clone(), node, topics);
         if let Some(service) = service {
-            self.register_service(index, &name, service, in_force, topics)?;
+            self.register_service(index, &name, service, active_protocol, topics)?;
         }
         for check in checks {
             self.register_check(index, &name, check, topics)?;
@@ -131,7 +131,7 @@ impl Catalog {
         index: Index,
         node: &Name,
         mut service: Service,
-        in_force: Protocol,
+        active_protocol: Protocol,
         topics: &mut Topics,
     ) -> Result<(), Error> {
         let id = Name::of(&service.id);
@@ -150,9 +150,9 @@ impl Catalog {
         if previous.is_none_or(|previous| (&previous.name, &previous.tags) != (&service.name, &service.tags)) {
             topics.insert(CatalogTopic::ServiceNames);
         }
-        // Lists of checks show the tags of their services.
+        // Check listings include the tags of each check's service.
         let tags = |service: &Service| service.tags.clone().unwrap_or_default();
-        if in_force >= Protocol::V9 && previous.is_some_and(|previous| tags(previous) != tags(&service)) {
+        if active_protocol >= Protocol::V9 && previous.is_some_and(|previous| tags(previous) != tags(&service)) {
             row.check_ids_of(&id).for_each(|check| self.add_check_topics(node, &row.checks[check], topics));
         }
         add_service_topics(node, &Name::of(&service.name), topics);
@@ -231,7 +231,7 @@ impl Catalog {
         }
     }
 
-    /// Adds the topics that creating, removing or changing a check affects.
+    /// Adds the topics that are affected when a check is created, changed or removed.
     fn add_check_topics(&self, node: &Name, check: &Check, topics: &mut Topics) {
         let state = CatalogTopic::State(check.status.as_str().into());
         topics.extend([CatalogTopic::AnyState, state, CatalogTopic::NodeChecks(node.clone())]);
@@ -256,7 +256,7 @@ fn add_service_topics(node: &Name, name: &Name, topics: &mut Topics) {
     ]);
 }
 
-/// Adds the topics of a node's services, which show the node's fields.
+/// Adds the topics of a node's services, because the results for those services include the node's fields.
 fn add_node_service_topics(row: &Row, topics: &mut Topics) {
     for service in row.services.values() {
         let name = Name::of(&service.name);
@@ -264,7 +264,8 @@ fn add_node_service_topics(row: &Row, topics: &mut Topics) {
     }
 }
 
-/// Adds the topics that a node's metadata filters: lists of names and of checks.
+/// Adds the topics for the lists of service names and of checks, because queries can filter those lists by node
+/// metadata.
 fn add_filtered_topics(row: &Row, topics: &mut Topics) {
     if !row.services.is_empty() {
         topics.insert(CatalogTopic::ServiceNames);

@@ -1,4 +1,4 @@
-//! The rows of the catalog, and the indexes over them.
+//! The rows of the catalog and their secondary indexes.
 
 use std::sync::Arc;
 
@@ -8,8 +8,8 @@ use imbl::{OrdMap, OrdSet};
 use super::{Catalog, Name, Path};
 use crate::api::catalog::{Check, Node, Service};
 
-/// A node with everything that is registered on it. Invariant: `by_service` holds the IDs of all checks, each behind
-/// the ID of its service, which is empty for the checks of the node itself.
+/// A node with its services and checks. Invariant: `by_service` holds a (service ID, check ID) pair for every check.
+/// The service ID is empty for node checks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Row {
     pub(super) node: Arc<Node>,
@@ -23,20 +23,20 @@ impl Row {
         Self { node, services: OrdMap::new(), checks: OrdMap::new(), by_service: OrdSet::new() }
     }
 
-    /// Returns the IDs of a service's checks in order; for an empty ID, of the node's own.
+    /// Returns the IDs of a service's checks, in order. An empty `service_id` selects the node checks.
     pub(super) fn check_ids_of<'a>(&'a self, service_id: &'a Name) -> impl Iterator<Item = &'a Name> {
         let from = (service_id.clone(), Name::of(""));
         self.by_service.range(from..).take_while(move |(of, _)| of == service_id).map(|(_, id)| id)
     }
 
-    /// Returns a service's checks by ID; for an empty ID, the node's own.
+    /// Returns a service's checks, sorted by ID. An empty `service_id` selects the node checks.
     pub(super) fn checks_of<'a>(&'a self, service_id: &'a Name) -> impl Iterator<Item = &'a Arc<Check>> {
         self.check_ids_of(service_id).map(|id| self.checks.get(id).expect("every index entry refers to a row"))
     }
 }
 
 impl Catalog {
-    /// Adds a service to an existing node, and returns the one that it replaces.
+    /// Adds a service to an existing node, and returns the replaced service, if any.
     pub(super) fn insert_service(&mut self, path: Path, service: Service) -> Option<Arc<Service>> {
         let name = Name::of(&service.name);
         if service.details.is_some() {
@@ -64,7 +64,7 @@ impl Catalog {
         Some(service)
     }
 
-    /// Adds a check to an existing node, and returns the one that it replaces.
+    /// Adds a check to an existing node, and returns the replaced check, if any.
     pub(super) fn insert_check(&mut self, path: Path, check: Check) -> Option<Arc<Check>> {
         let previous = self.remove_check(&path);
         let row = Arc::make_mut(self.nodes.get_mut(&path.0).expect("the check's node is registered"));
@@ -103,7 +103,7 @@ fn insert_path<K: Ord + Clone>(sets: &mut OrdMap<K, OrdSet<Path>>, key: K, path:
     sets.entry(key).or_default().insert(path);
 }
 
-/// Removes a path from the set under `key`, and the set with it if that was the last.
+/// Removes a path from the set stored under `key`, and removes the set if it becomes empty.
 fn remove_path<K: Ord + Clone>(sets: &mut OrdMap<K, OrdSet<Path>>, key: K, path: &Path) {
     if let Entry::Occupied(mut set) = sets.entry(key) {
         set.get_mut().remove(path);

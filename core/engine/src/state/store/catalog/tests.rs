@@ -1,4 +1,4 @@
-//! Each rule of Consul's catalog by itself, as the recordings of 0.7.2 show it.
+//! Directed tests of the catalog's rules, based on recordings of Consul 0.7.2.
 
 use crate::api::catalog::{Check, Deregistration, Filter, Node, Registration, Request, Service};
 use crate::api::coordinate::NodeCoordinate;
@@ -20,7 +20,7 @@ fn check(id: &str, service_id: &str, status: &str) -> Check {
     Check { id, service_id, status, ..Check::default() }
 }
 
-/// Registers, and returns the index of that.
+/// Applies a registration, and returns its index.
 fn register(store: &mut Store, node: Node, service: Option<Service>, checks: Vec<Check>) -> u64 {
     let registration = Registration { node, service, checks };
     store.apply(store.index().next(), Command::Register(Box::new(registration)));
@@ -44,7 +44,7 @@ fn instances(store: &Store, name: &str) -> QueryResult {
     store.read(&Request::Service { name, tag: None, filter: Filter::default(), read }).unwrap()
 }
 
-/// Node and service indexes: `(create, modify)`.
+/// Returns a node's create index and modify index.
 fn node_indexes(store: &Store, name: &str) -> (u64, u64) {
     let node = store.node(name).unwrap();
     (node.create_index.0, node.modify_index.0)
@@ -64,7 +64,7 @@ fn repeated_registration_changes_no_index() {
 }
 
 #[test]
-fn node_index_moves_with_its_registrations() {
+fn node_index_advances_with_its_registrations() {
     let mut s = store();
     assert_eq!(register(&mut s, node("a", "x"), None, vec![]), 11);
     assert_eq!(node_indexes(&s, "a"), (11, 11));

@@ -1,4 +1,4 @@
-//! The topics of the catalog: what a query can wait for. Each has a modify index of its own.
+//! Catalog topics, which are the units that a blocking query can watch. Each topic has a separate modify index.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use super::super::StoreQuery;
 use crate::api::{catalog, coordinate, health};
 use crate::rules::acl::without_case;
 
-/// The name of a node or service, or an ID, compared without regard to case.
+/// A case-insensitive name or ID of a node, service or check.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Name(Arc<str>);
 
@@ -18,7 +18,7 @@ impl Name {
         Self(without_case(text).into())
     }
 
-    /// Returns the text in lower case.
+    /// Returns the name in lowercase.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -37,11 +37,13 @@ impl fmt::Debug for Name {
     }
 }
 
-/// A part of the catalog that queries read. The result of a query changes only if its topic does. The filters of a
-/// query (tags, node metadata, `passing`) make no topic of their own, so a change that they hide counts too.
+/// A part of the catalog that queries read. A query's result changes only if its topic changes. Query filters (tags,
+/// node metadata, `passing`) do not have separate topics, so a change wakes a query even if the query's filter hides
+/// the change.
 ///
-/// A node's modify index moves with whatever is registered on it, as in Consul. That alone changes no topic: otherwise
-/// all other services on its nodes would wake those who wait for one service.
+/// As in Consul, a node's modify index advances whenever something is registered on the node. This alone does not count
+/// as a change to any topic. Otherwise a change to one service would wake the watchers of every other service on the
+/// same node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CatalogTopic {
     /// The list of all nodes with their fields.
@@ -58,16 +60,16 @@ pub enum CatalogTopic {
     NodeChecks(Name),
     /// The instances of a service with their nodes.
     Service(Name),
-    /// The instances of a service with their nodes and the checks of both.
+    /// The instances of a service with their nodes, service checks and node checks.
     Health(Name),
-    /// The checks that were registered for a service of this name.
+    /// The checks that were registered for a service with this name.
     ServiceChecks(Name),
-    /// The checks in a state, which is compared exactly.
+    /// The checks with this status, which is case-sensitive.
     State(Arc<str>),
 }
 
 impl CatalogTopic {
-    /// Returns the topic of a query; `None` if it is not about the catalog, or a write.
+    /// Returns the topic of a query, or `None` if the request is not a catalog read.
     #[must_use]
     pub fn of(query: StoreQuery<'_>) -> Option<Self> {
         Some(match query {
@@ -101,7 +103,7 @@ impl CatalogTopic {
         })
     }
 
-    /// Returns the topic's number and name in an image. They never change.
+    /// Returns the topic's encoding in an image, which is a number and a name. This encoding must never change.
     pub(in crate::state::store) fn parts(&self) -> (u8, &str) {
         match self {
             Self::Nodes => (0, ""),
@@ -117,7 +119,7 @@ impl CatalogTopic {
         }
     }
 
-    /// Returns the topic with this number and name; `None` if there is none.
+    /// Returns the topic with this number and name, or `None` if they are invalid.
     pub(in crate::state::store) fn from_parts(kind: u8, name: &str) -> Option<Self> {
         let named = || Name::of(name);
         let topic = match kind {

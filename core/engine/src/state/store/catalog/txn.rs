@@ -1,4 +1,4 @@
-//! Operations of transactions on the catalog. The errors are in Consul's words.
+//! Catalog operations within transactions. The error texts match Consul's.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,17 +12,17 @@ use crate::id::Index;
 use crate::protocol::Protocol;
 
 impl Catalog {
-    /// Carries out an operation of a transaction, and returns the record after it; `None` if it was deleted. Adds the
-    /// topics that it affects: the caller moves their modify indexes when all operations are done.
+    /// Performs one operation of a transaction, and returns the resulting record, or `None` for a deletion. Adds the
+    /// affected topics to `topics`. The caller advances their modify indexes after the last operation.
     ///
     /// # Errors
-    /// Returns the reason why the operation fails.
+    /// Returns the error text if the operation fails.
     pub(in crate::state::store) fn operate(
         &mut self,
         index: Index,
         verb: &CatalogVerb,
         record: &Record,
-        in_force: Protocol,
+        active_protocol: Protocol,
         topics: &mut Topics,
     ) -> Result<Option<Record>, String> {
         let found = self.find_record(record);
@@ -37,11 +37,11 @@ impl Catalog {
                 Err(format!("failed to delete {record}, index is stale"))
             }
             CatalogVerb::Set | CatalogVerb::Cas => {
-                self.set_record(index, record, in_force, topics).map_err(|why| why.to_string())?;
+                self.set_record(index, record, active_protocol, topics).map_err(|why| why.to_string())?;
                 Ok(self.find_record(record))
             }
             CatalogVerb::Delete | CatalogVerb::DeleteCas => {
-                // A node may have been named by its ID.
+                // Use the stored record, because the operation may identify a node only by its ID.
                 self.delete_record(found.as_ref().unwrap_or(record), topics);
                 Ok(None)
             }
@@ -65,7 +65,7 @@ impl Catalog {
         &mut self,
         index: Index,
         record: &Record,
-        in_force: Protocol,
+        active_protocol: Protocol,
         topics: &mut Topics,
     ) -> Result<(), Error> {
         match record {
@@ -74,7 +74,7 @@ impl Catalog {
                 Ok(())
             }
             Record::Service(service) => {
-                self.register_service(index, &Name::of(&service.node), Service::clone(service), in_force, topics)
+                self.register_service(index, &Name::of(&service.node), Service::clone(service), active_protocol, topics)
             }
             Record::Check(check) => self.register_check(index, &Name::of(&check.node), Check::clone(check), topics),
         }
@@ -121,7 +121,7 @@ impl Record {
     }
 }
 
-/// Formats the record's names, for errors and logs.
+/// Formats the record's kind and identity, for errors and logs.
 impl fmt::Display for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -132,7 +132,7 @@ impl fmt::Display for Record {
     }
 }
 
-/// Returns the record that an operation writes or names, with its IDs filled in, if it says what it must.
+/// Validates the record of an operation, and returns it with its IDs filled in.
 pub(crate) fn complete(verb: &CatalogVerb, record: &Record) -> Result<Record, Error> {
     let writes = matches!(verb, CatalogVerb::Set | CatalogVerb::Cas);
     let is_named = !record.node().is_empty() || matches!(record, Record::Node(node) if !writes && !node.id.is_empty());
@@ -145,7 +145,7 @@ pub(crate) fn complete(verb: &CatalogVerb, record: &Record) -> Result<Record, Er
         Record::Service(service) => super::complete::service(Arc::make_mut(service)),
         Record::Check(check) => super::complete::check(Arc::make_mut(check)),
     };
-    // What is only looked for may lack the rest.
+    // Reads and deletions do not need the other fields.
     if writes { completed.map(|()| record) } else { Ok(record) }
 }
 

@@ -1,3 +1,5 @@
+//! Tests of catalog operations within transactions.
+
 use uuid::Uuid;
 
 use crate::api::catalog::{Check, Node, Service};
@@ -48,7 +50,8 @@ fn faults(outcome: Outcome) -> Vec<String> {
     outcome.faults.into_iter().map(|fault| fault.what).collect()
 }
 
-/// A store with a node `a`, its service `web` and that service's check `up`, all written at index 11.
+/// Returns a store with the node `a`, the service `web` on that node, and the service check `up`. All three were
+/// written at index 11.
 fn store() -> Store {
     let mut store = Store::default();
     store.note_applied(Index(10));
@@ -78,7 +81,7 @@ fn records_are_written_at_one_index_and_read_back() {
 }
 
 #[test]
-fn conditions_hold_for_the_exact_index_and_0_for_nothing() {
+fn cas_needs_the_exact_index_or_0_for_a_missing_record() {
     let mut s = store();
     let ops = [
         op("cas", node("a", 0)),
@@ -101,7 +104,7 @@ fn conditions_hold_for_the_exact_index_and_0_for_nothing() {
 }
 
 #[test]
-fn one_failure_leaves_keys_and_catalog_as_they_were() {
+fn one_failure_leaves_keys_and_catalog_unchanged() {
     let mut s = store();
     let before = s.clone();
     let ops = [
@@ -137,7 +140,7 @@ fn sessions_end_with_their_nodes_and_checks() {
 }
 
 #[test]
-fn what_a_record_lacks_keeps_the_transaction_out_of_the_log() {
+fn incomplete_record_keeps_the_transaction_out_of_the_log() {
     let faults = |op| prepare(&[op], |_, _| None).map_err(|mut faults| faults.remove(0).what);
     for (op, why) in [
         (op("set", node("", 0)), "Must provide node"),

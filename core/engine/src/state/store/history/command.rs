@@ -1,4 +1,4 @@
-//! The log commands of key history, and their layout.
+//! The log commands of key history, and their binary encoding.
 
 use std::fmt;
 
@@ -12,10 +12,10 @@ use crate::peers::layout::{Invalid, Layout, Reader, Writer, enums, structs};
 use crate::state::store;
 use crate::time::Duration;
 
-/// The number of [`store::Command::Stamped`] in `store/layout.rs`.
+/// The variant tag of [`store::Command::Stamped`] in `store/layout.rs`.
 const STAMPED: u32 = 17;
 
-/// A change of key history. [`Request`](crate::api::history::Request) documents the fields that the two types share.
+/// A change to key history. Fields that also occur in [`Request`](crate::api::history::Request) are documented there.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Command {
@@ -23,7 +23,7 @@ pub enum Command {
     Enable {
         /// The prefix.
         prefix: Key,
-        /// The bounds of the history.
+        /// The retention limits of the history.
         settings: Settings,
     },
     /// Disables history for a prefix.
@@ -31,16 +31,16 @@ pub enum Command {
         /// The prefix.
         prefix: Key,
     },
-    /// Returns keys to their state at an index.
+    /// Reverts keys to their state at an earlier index.
     Rollback {
         /// The keys.
         scope: Scope,
-        /// The index to return to.
+        /// The index to revert to.
         to: Index,
-        /// The caller's condition.
+        /// The caller's check-and-set index.
         cas: Option<Index>,
-        /// The visible index at which the leader authorized the effect. A later change in the scope fails the rollback. `None` if
-        /// the caller may have any effect on the scope.
+        /// The visible index at which the leader authorized the rollback. The rollback fails if a key in the scope has
+        /// changed since that index. This field is `None` if the caller may write every key in the scope.
         judged_at: Option<Index>,
     },
     /// Discards the earlier versions of keys.
@@ -49,12 +49,12 @@ pub enum Command {
         scope: Scope,
         /// Whether the keys are also deleted.
         delete: bool,
-        /// The modify index that a single key must have.
+        /// The modify index that the key must have, if the scope is a single key.
         cas: Option<Index>,
     },
     /// Discards changes that have exceeded the age limit of their prefix.
     Prune {
-        /// The leader's time of day.
+        /// The leader's wall-clock time.
         time: Duration,
     },
 }
@@ -63,24 +63,26 @@ pub enum Command {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Stamp {
-    /// The leader's time of day, if the leader knew it.
+    /// The leader's wall-clock time, if known.
     pub time: Option<Duration>,
-    /// The accessor of the caller's token. `None` without access control, and for the leader's own commands.
+    /// The accessor of the caller's token. `None` if access control is disabled or the leader issued the command
+    /// itself.
     pub accessor: Option<Uuid>,
 }
 
-/// A command that may change keys, with its stamp. The leader adds stamps only while some prefix has history.
+/// A command with a stamp. The leader stamps only commands that may change keys, and only while at least one prefix has
+/// history.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Stamped {
     /// The time and the author.
     pub stamp: Stamp,
-    /// The command, which has no stamp of its own.
+    /// The inner command, which is never itself stamped.
     pub command: store::Command,
 }
 
 impl store::Command {
-    /// Returns the command with a stamp, or unchanged if it cannot change keys.
+    /// Wraps the command in a stamp. A command that cannot change keys is returned as it is.
     #[must_use]
     pub fn stamped(self, time: Option<Duration>, accessor: Option<Uuid>) -> Self {
         if !self.may_change_keys() {
@@ -106,7 +108,8 @@ impl store::Command {
         }
     }
 
-    /// Returns whether history must record the effect of the command. A new kind of command is recorded unless it is listed here.
+    /// Returns whether key history must record the effect of the command. The answer is `true` for every kind of
+    /// command that this function does not list, including new kinds.
     pub(super) fn may_change_keys(&self) -> bool {
         match self {
             Self::History(command) => matches!(**command, Command::Rollback { .. } | Command::Purge { .. }),
@@ -152,7 +155,7 @@ impl Layout for Stamped {
 
     fn read(input: &mut Reader<'_>) -> Result<Self, Invalid> {
         let stamp = Stamp::read(input)?;
-        // Nested stamps would make the depth of the recursion unbounded.
+        // Reject nested stamps, which would allow unbounded recursion.
         if input.peek_variant()? == STAMPED {
             return Err(Invalid);
         }

@@ -8,9 +8,10 @@ use crate::api::history::Version;
 use crate::api::kv::{Entry, Key};
 use crate::id::Index;
 use crate::state::store::kv::Table;
+use crate::state::store::rows::OwnedRow;
 
-/// The size that a change or a log counts besides its key and value. Servers must agree on it, so only a new protocol version can
-/// change it.
+/// The fixed overhead of each change and each log, in bytes. It counts towards the size limit, in addition to keys and
+/// values. All servers must use the same value, so changing it requires a new protocol version.
 const OVERHEAD_BYTES: usize = 256;
 
 /// The visible index, time and author of a log entry.
@@ -24,26 +25,26 @@ pub(in crate::state::store) struct Event {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::state::store) struct Change {
     pub(in crate::state::store) event: Event,
-    /// The entry that the change replaced; `None` if the change created the key.
-    pub(in crate::state::store) previous: Option<Arc<Entry>>,
+    /// The entry that the change replaced, or `None` if the change created the key.
+    pub(in crate::state::store) previous: Option<OwnedRow>,
 }
 
 impl Change {
-    /// Returns the size that counts towards the byte limit of the prefix, without the key.
+    /// Returns the size of the change without its key. This size counts towards the prefix's byte limit.
     pub(super) fn size(&self) -> u64 {
-        (OVERHEAD_BYTES + self.previous.as_ref().map_or(0, |entry| entry.value.len())) as u64
+        (OVERHEAD_BYTES + self.previous.as_ref().map_or(0, |previous| previous.row().value.len())) as u64
     }
 }
 
-/// The changes of one key, oldest first. No change of the key is missing between the first one and the present.
+/// The changes to one key, oldest first. The log has no gaps between its oldest change and the present.
 ///
-/// A log with `n` changes describes the versions `0..=n`. Version `i` is the state before change `i`, and version `n` is the
-/// current state. A log without changes marks a purge, or is *idle*: its changes have expired, and `base` keeps the time and
-/// author of the current version.
+/// A log with `n` changes describes the versions `0..=n`. Version `i` is the state before change `i`, and version `n`
+/// is the current state. A log without changes either marks a purge or is *idle*. A log is idle if all of its changes
+/// have expired. `base` then keeps the time and author of the current version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::state::store) struct KeyLog {
     pub(in crate::state::store) key: Key,
-    /// The last change that was discarded, or the last purge. The log says nothing about earlier indexes.
+    /// The last discarded change, or the last purge. The log has no information about earlier indexes.
     pub(in crate::state::store) base: Option<Event>,
     /// Whether `base` is a purge.
     pub(in crate::state::store) is_purged: bool,
@@ -66,12 +67,14 @@ impl KeyLog {
         if self.oldest().is_some() { own as u64 + self.changes.bytes() } else { 0 }
     }
 
-    /// Returns the event that is discarded next: the first change, or else the base. A log without an event is not kept.
+    /// Returns the next event to discard. This is the first change, or `base` if there are no changes. Returns `None`
+    /// if the log has no event, in which case the log is removed.
     pub(super) fn oldest(&self) -> Option<&Event> {
         self.changes.get(0).map(|change| &change.event).or(self.base.as_ref())
     }
 
-    /// Returns whether the age limit applies to the [oldest](Self::oldest) event, which is the case unless the log is idle.
+    /// Returns whether the age limit applies to the [oldest](Self::oldest) event. The limit applies unless the log is
+    /// idle.
     pub(super) fn can_expire(&self) -> bool {
         self.is_purged || !self.changes.is_empty()
     }
@@ -81,7 +84,7 @@ impl KeyLog {
         self.event_of(self.len()).map_or(self.floor(), |event| event.index)
     }
 
-    /// Returns the index before which changes of this key were discarded; 0 if none were.
+    /// Returns the index of this key's last discarded change or purge, or 0 if there was none.
     pub(super) fn floor(&self) -> Index {
         self.base.map_or(Index(0), |base| base.index)
     }
@@ -95,7 +98,8 @@ impl KeyLog {
         self.changes.push(change);
     }
 
-    /// Discards the [oldest](Self::oldest) event. If that is the last change, the log becomes idle if `may_idle`, or else empty.
+    /// Discards the [oldest](Self::oldest) event. If that event was the only remaining change, `may_idle` decides
+    /// whether the log becomes idle (`true`) or empty (`false`).
     pub(super) fn discard_oldest(&mut self, may_idle: bool) {
         let event = self.changes.get(0).map(|change| change.event);
         self.changes.remove_first();
@@ -120,14 +124,14 @@ impl KeyLog {
         self.changes.partition_point(|change| change.event.index <= index)
     }
 
-    /// Returns the entry at an index. The caller must have checked that history covers the index.
+    /// Returns the key's entry as it was at `index`. The caller must have checked that history covers that index.
     pub(super) fn entry_at(&self, table: &Table, index: Index) -> Option<Arc<Entry>> {
         self.entry_of(table, self.number_at(index))
     }
 
     fn entry_of(&self, table: &Table, number: usize) -> Option<Arc<Entry>> {
         match self.changes.get(number) {
-            Some(change) => change.previous.clone(),
+            Some(change) => change.previous.as_ref().map(|previous| Arc::new(previous.row().entry())),
             None => table.entry(&self.key).map(|row| Arc::new(row.entry())),
         }
     }
@@ -140,13 +144,14 @@ impl KeyLog {
         }
     }
 
-    /// Returns the index of a version. Version 0 has none if the key did not exist and no deletion is known.
+    /// Returns the index at which a version was written. Returns `None` for version 0 if the key did not exist in that
+    /// version and no deletion is known.
     pub(super) fn index_of(&self, table: &Table, number: usize) -> Option<Index> {
         let known = self.event_of(number).map(|event| event.index);
         known.or_else(|| self.entry_of(table, number).map(|entry| entry.modify_index))
     }
 
-    /// Returns a version, whose [index](Self::index_of) is `index`.
+    /// Returns the version with this number. `index` must be the version's [index](Self::index_of).
     pub(super) fn version(&self, table: &Table, number: usize, index: Index) -> Version {
         let Stamp { time, accessor } = self.event_of(number).map(|event| event.stamp).unwrap_or_default();
         Version { key: self.key.clone(), index, time, accessor, entry: self.entry_of(table, number) }

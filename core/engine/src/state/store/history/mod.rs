@@ -1,7 +1,8 @@
 //! Key history: an undo log for the keys under chosen prefixes. `docs/internals/history.md` explains the design.
 //!
-//! The table stores each change with the entry that the change replaced. The state of a key at an index is therefore the entry
-//! that its first later change replaced, or the current entry if there is no later change.
+//! Each change is stored together with the entry that it replaced. To find the state of a key at an index, look up the
+//! key's first change after that index, and take the entry that this change replaced. If there is no such change, take
+//! the current entry.
 //!
 //! | subject | file |
 //! |---|---|
@@ -9,12 +10,15 @@
 //! | the changes of one key | `key_log.rs` |
 //! | the queue that holds those changes | `queue.rs` |
 //! | the logs of one prefix, and their bounds | `tracked.rs` |
+//! | the list of prefixes, and the deferred recording of changes | `prefixes.rs` |
+//! | the keys of the trees that hold the logs | `tree_key.rs` |
 //! | recording the effect of a command | `record.rs` |
 //! | reads | `query.rs` |
 //! | rollback | `rollback.rs` |
 
 mod command;
 mod key_log;
+mod prefixes;
 mod query;
 mod queue;
 mod record;
@@ -22,11 +26,14 @@ mod rollback;
 #[cfg(test)]
 mod tests;
 mod tracked;
+mod tree_key;
 
 pub use command::{Command, Stamp, Stamped};
 pub(super) use key_log::{Change, Event, KeyLog};
+pub(crate) use prefixes::Checkpoint;
 pub(super) use tracked::{Gap, Tracked};
 
+use prefixes::Prefixes;
 use tracked::overlap;
 
 use super::{Applied, Store, kv};
@@ -36,36 +43,31 @@ use crate::api::{Error, Response};
 use crate::id::Index;
 use crate::time::Duration;
 
-/// The largest number of changes that one [`Command::Prune`] discards.
-const PRUNED_AT_ONCE: usize = 20_000;
+/// The maximum number of changes that one [`Command::Prune`] discards.
+const MAX_PRUNED_PER_COMMAND: usize = 20_000;
 
 /// The prefixes with history, in byte order. No prefix starts with another.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct History(Vec<Tracked>);
+pub(super) struct History(Prefixes);
 
 impl History {
     /// Returns whether any prefix has history.
-    pub(super) const fn is_on(&self) -> bool {
-        !self.0.is_empty()
+    pub(super) fn is_on(&self) -> bool {
+        self.0.count() > 0
     }
 
     pub(super) fn prefixes(&self) -> &[Tracked] {
-        &self.0
+        self.0.get()
     }
 
-    /// Returns the position of the prefix that contains a key, or a whole longer prefix.
-    fn position(&self, name: &[u8]) -> Option<usize> {
-        let position = self.0.partition_point(|tracked| *tracked.prefix <= *name).checked_sub(1)?;
-        name.starts_with(&self.0[position].prefix).then_some(position)
-    }
-
-    /// Returns the prefix that contains a whole scope. Fails if there is none.
+    /// Returns the tracked prefix that contains the whole scope. Fails if there is none.
     fn containing(&self, scope: &Scope) -> Result<&Tracked, Error> {
-        self.position(scope.name()).map(|position| &self.0[position]).ok_or_else(|| {
+        self.0.position(scope.name()).map(|position| &self.prefixes()[position]).ok_or_else(|| {
             Problem::NotEnabled.error(match scope {
                 Scope::Key(_) => format!("history is not enabled for the {scope}: enable it for a prefix of the key"),
                 Scope::Prefix(_) => format!(
-                    "history is not enabled for the whole {scope}: enable it, or select a longer prefix that has history"
+                    "history is not enabled for the whole {scope}: enable it, or select a longer prefix for which \
+                     history is enabled"
                 ),
             })
         })
@@ -78,8 +80,8 @@ impl History {
             let scope = Scope::Prefix(prefix.clone());
             Err(Problem::Invalid.error(format!("cannot enable history for the {scope}, because {problem}: {remedy}")))
         };
-        let is_full = self.0.len() >= MAX_PREFIXES;
-        match self.0.iter_mut().find(|tracked| overlap(&tracked.prefix, &prefix).is_some()) {
+        let is_full = self.prefixes().len() >= MAX_PREFIXES;
+        match self.0.get_mut().iter_mut().find(|tracked| overlap(&tracked.prefix, &prefix).is_some()) {
             Some(tracked) if tracked.prefix == prefix => {
                 tracked.configure(settings);
                 Ok(())
@@ -88,10 +90,13 @@ impl History {
                 let problem = format!("it overlaps the {}", Scope::Prefix(tracked.prefix.clone()));
                 refuse(&problem, "disable history for that prefix first")
             }
-            None if is_full => refuse(&format!("{MAX_PREFIXES} prefixes have history"), "combine or disable some"),
+            None if is_full => refuse(
+                &format!("the limit of {MAX_PREFIXES} prefixes with history has been reached"),
+                "combine some prefixes, or disable history for one",
+            ),
             None => {
-                let position = self.0.partition_point(|tracked| tracked.prefix < prefix);
-                self.0.insert(position, Tracked::new(prefix, settings, index));
+                let position = self.prefixes().partition_point(|tracked| tracked.prefix < prefix);
+                self.0.get_mut().insert(position, Tracked::new(prefix, settings, index));
                 Ok(())
             }
         }
@@ -99,49 +104,51 @@ impl History {
 
     /// Discards the history of a prefix. Returns whether the prefix had history.
     fn disable(&mut self, prefix: &Key) -> bool {
-        let count = self.0.len();
-        self.0.retain(|tracked| tracked.prefix != *prefix);
-        self.0.len() < count
+        let count = self.prefixes().len();
+        self.0.get_mut().retain(|tracked| tracked.prefix != *prefix);
+        self.prefixes().len() < count
     }
 
-    /// Discards changes that are too old at this time of day.
+    /// Discards the changes that have exceeded their age limit at the wall-clock `time`.
     fn prune(&mut self, time: Duration, table: &kv::Table) {
-        for _ in 0..PRUNED_AT_ONCE {
+        for _ in 0..MAX_PRUNED_PER_COMMAND {
             let is_due = |tracked: &&mut Tracked| tracked.next_expiry().is_some_and(|expiry| expiry <= time);
-            let Some(tracked) = self.0.iter_mut().find(is_due) else { return };
+            let Some(tracked) = self.0.get_mut().iter_mut().find(is_due) else { return };
             tracked.expire_oldest(table);
         }
     }
 
-    /// Returns the history after a restore at `at`. `self` comes from an image with the index `image_index`. If the image has no
-    /// history, the `former` prefixes stay enabled, so that an older archive does not silently stop the recording.
+    /// Returns the history after a restore at the index `at`. `self` was loaded from an image with the index
+    /// `image_index`. `former` is the history from before the restore. If the image has no history, the prefixes of
+    /// `former` stay enabled. Otherwise, restoring an older archive would silently stop the recording of changes.
     pub(super) fn restored(mut self, image_index: Index, at: Index, former: &Self) -> Self {
         if !self.is_on() {
-            return Self(former.0.iter().map(|old| Tracked::new(old.prefix.clone(), old.settings, at)).collect());
+            let restarted = former.prefixes().iter().map(|old| Tracked::new(old.prefix.clone(), old.settings, at));
+            return Self(restarted.collect::<Vec<_>>().into());
         }
-        for tracked in &mut self.0 {
+        for tracked in self.0.get_mut() {
             tracked.add_gap(Gap { after: image_index, before: at });
         }
         self
     }
 
-    /// Adds a prefix from an image whose index is `visible`.
+    /// Adds a prefix from an image. `visible` is the image's visible index.
     pub(super) fn load_prefix(&mut self, tracked: Tracked, visible: Index) -> Result<(), &'static str> {
         let follows = |last: &Tracked| last.prefix < tracked.prefix && overlap(&last.prefix, &tracked.prefix).is_none();
-        if self.0.len() >= MAX_PREFIXES || !self.0.last().is_none_or(follows) {
-            return Err("the prefixes with history are out of order, overlap or are too many");
+        if self.prefixes().len() >= MAX_PREFIXES || !self.prefixes().last().is_none_or(follows) {
+            return Err("the history-enabled prefixes are out of order, overlap, or exceed the maximum number");
         }
         if tracked.settings.validate().is_err() || !tracked.has_valid_indexes(visible) {
-            return Err("a prefix with history has invalid settings or indexes");
+            return Err("a history-enabled prefix has invalid settings or indexes");
         }
-        self.0.push(tracked);
+        self.0.get_mut().push(tracked);
         Ok(())
     }
 
-    /// Returns the prefix for a row of an image.
+    /// Returns the tracked prefix that contains `key`, for loading a row of an image.
     pub(super) fn for_row(&mut self, key: &[u8]) -> Result<&mut Tracked, &'static str> {
-        let position = self.position(key).ok_or("a key has history outside the prefixes with history")?;
-        Ok(&mut self.0[position])
+        let position = self.0.position(key).ok_or("a key has history but is not under any history-enabled prefix")?;
+        Ok(&mut self.0.get_mut()[position])
     }
 }
 
@@ -152,12 +159,23 @@ impl Store {
         self.history.is_on()
     }
 
-    /// Returns the time of day at which the next change becomes too old for its prefix.
-    pub(crate) fn next_history_expiry(&self) -> Option<Duration> {
-        self.history.0.iter().filter_map(Tracked::next_expiry).min()
+    /// Returns whether a read of history must first replay recent changes.
+    pub(crate) fn has_deferred_history(&self) -> bool {
+        self.history.0.is_deferred()
     }
 
-    /// Applies a command about history.
+    /// Returns a checkpoint of history that a background task should build.
+    pub(crate) fn take_history_checkpoint(&mut self) -> Option<Checkpoint> {
+        self.history.0.take_checkpoint()
+    }
+
+    /// Returns the earliest wall-clock time at which a change may exceed the age limit of its prefix. This is a lower
+    /// bound, which is exact after a [`Command::Prune`].
+    pub(crate) fn next_history_expiry(&self) -> Option<Duration> {
+        self.history.0.next_expiry()
+    }
+
+    /// Applies a key history command.
     pub(super) fn change_history(&mut self, event: Event, command: Command) -> Applied {
         let response = match command {
             Command::Rollback { scope, to, cas, judged_at } => {
@@ -174,7 +192,7 @@ impl Store {
         Applied { response: response.map(Response::Done), touched: Vec::new() }
     }
 
-    /// Discards the earlier versions in a scope, after deleting its keys if `delete` is set.
+    /// Discards the earlier versions of the keys in a scope. If `delete` is set, deletes the keys first.
     fn purge(&mut self, event: Event, scope: &Scope, delete: bool, cas: Option<Index>) -> Applied {
         let is_stale = |cas| self.kv.entry(scope.name()).is_some_and(|entry| entry.modify_index != cas);
         let holds = !cas.is_some_and(is_stale);
@@ -189,7 +207,7 @@ impl Store {
             };
             applied = self.recording(event, |store| store.execute(event.index, command.into()));
         }
-        for tracked in &mut self.history.0 {
+        for tracked in self.history.0.get_mut() {
             tracked.purge(event, scope);
         }
         applied

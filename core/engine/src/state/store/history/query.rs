@@ -15,7 +15,7 @@ use crate::id::Index;
 use crate::state::store::Store;
 use crate::state::store::table::merge;
 
-/// The history of the keys in a scope, as far as one caller may read them.
+/// The history of the keys in a scope. Only keys that the caller may read are included.
 #[derive(Clone, Copy)]
 pub(crate) struct Selection<'a> {
     store: &'a Store,
@@ -28,6 +28,13 @@ impl Store {
     /// Returns the prefixes with history, in byte order.
     pub(crate) fn history_prefixes(&self) -> impl Iterator<Item = Prefix> {
         self.history.prefixes().iter().map(Tracked::summary)
+    }
+
+    /// Returns whether a history read of `scope` would scan about `count` keys or more. Existing keys and keys with
+    /// earlier versions are counted separately.
+    pub(crate) fn has_history_rows(&self, scope: &Scope, count: usize) -> bool {
+        let Ok(tracked) = self.history.containing(scope) else { return false };
+        self.has_rows(scope.name(), count) || tracked.logs_in(scope, None).nth(count).is_some()
     }
 
     /// Selects the history of the visible keys in a scope.
@@ -44,23 +51,24 @@ impl Store {
 }
 
 impl<'a> Selection<'a> {
-    /// Returns the logs of the selected keys that follow `after`.
+    /// Returns the logs of the selected keys, starting after the key `after` if given.
     pub(super) fn logs(self, after: Option<&Key>) -> impl Iterator<Item = &'a KeyLog> + use<'a> {
         self.tracked.logs_in(self.scope, after).filter(move |log| (self.is_visible)(&log.key))
     }
 
-    /// Returns an empty log if the scope is a single key without a log.
+    /// Returns an empty log as a placeholder if the scope is a single key that has no log.
     fn missing_log(self) -> Option<KeyLog> {
         let Scope::Key(key) = self.scope else { return None };
         self.tracked.log(key).is_none().then(|| KeyLog::new(key.clone()))
     }
 
-    /// Returns the index from which every change of the selected keys is retained.
+    /// Returns the floor of the selected keys. History retains every change to these keys after this index.
     fn floor(self) -> Index {
         self.logs(None).map(KeyLog::floor).fold(self.tracked.since, Index::max)
     }
 
-    /// Returns the index of the oldest version of a single key, which may precede the floor.
+    /// Returns the index of the key's oldest version, if the scope is a single key. This index may be lower than the
+    /// floor.
     fn oldest_version(self) -> Option<Index> {
         let Scope::Key(key) = self.scope else { return None };
         let missing = self.missing_log();
@@ -73,7 +81,7 @@ impl<'a> Selection<'a> {
         self.oldest_version().map_or(floor, |oldest| oldest.min(floor))
     }
 
-    /// Checks that the state of the selected keys at an index is known.
+    /// Fails unless history has the state of the selected keys at `index`.
     pub(super) fn check_covered(self, index: Index) -> Result<(), Error> {
         let (scope, current) = (self.scope, self.store.visible_index());
         if index > current {
@@ -84,10 +92,14 @@ impl<'a> Selection<'a> {
             Err(Problem::NotCovered.error(format!("the history of the {scope} does not cover index {index}{rest}")))
         };
         if let Some(gap) = self.tracked.gaps.iter().find(|gap| gap.after < index && index < gap.before) {
-            return refuse(format!(", which a restore has undone: use index {} or {}", gap.after, gap.before));
+            return refuse(format!(
+                ", because a snapshot restore discarded the state at that index: use index {} or {}",
+                gap.after, gap.before
+            ));
         }
         let (floor, restored_at) = (self.floor(), self.store.restored_at);
-        // Gaps before the floor are unknown, so the oldest version proves nothing about the indexes between it and the last restore.
+        // Gaps below the floor are not recorded. The oldest version may therefore not be valid for the indexes between
+        // its own index and the last restore.
         let usable = match self.oldest_version() {
             Some(oldest) if index == oldest => return Ok(()),
             Some(oldest) => floor.min(oldest.max(restored_at)),
@@ -103,7 +115,7 @@ impl<'a> Selection<'a> {
     pub(crate) fn versions(self, page: &Page) -> Answer {
         let (table, missing) = (&self.store.kv, self.missing_log());
         let start = page.after.as_ref().map(|cursor| (Reverse(cursor.index), &cursor.key));
-        // One more than the page holds shows whether another page follows.
+        // Collect one extra item to find out whether another page follows.
         let wanted = limit_of(page) + 1;
         let mut newest = BTreeMap::new();
         let logs: Vec<&KeyLog> = self.logs(None).collect();
@@ -126,7 +138,7 @@ impl<'a> Selection<'a> {
         Answer::Versions { prefix: self.tracked.prefix.clone(), since: self.since(), versions, next }
     }
 
-    /// Returns a page of the entries at an index.
+    /// Returns a page of the entries as they were at `index`.
     ///
     /// # Errors
     /// Fails if history does not cover the index.
@@ -147,7 +159,8 @@ impl<'a> Selection<'a> {
         Ok(Answer::Entries { entries, next })
     }
 
-    /// Returns a page of the differences between two indexes. Without `to`, later pages keep the index of the first page.
+    /// Returns a page of the differences between the indexes `from` and `to`. `to` defaults to the index at which the
+    /// first page was read.
     ///
     /// # Errors
     /// Fails if history does not cover both indexes.
@@ -162,7 +175,8 @@ impl<'a> Selection<'a> {
         Ok(Answer::Diff { from, to, differences, next })
     }
 
-    /// Returns the differences between two covered indexes, for the keys that follow `after`.
+    /// Returns the differences between two indexes, starting after the key `after` if given. History must cover both
+    /// indexes.
     pub(super) fn differences(
         self,
         from: Index,

@@ -1,7 +1,6 @@
-//! Records the effect of commands on the keys with history.
+//! Records the effect of commands on keys that have history.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use super::command::Stamp;
 use super::key_log::{Change, Event};
@@ -9,15 +8,16 @@ use super::tracked::overlap;
 use crate::api::kv::Key;
 use crate::id::Index;
 use crate::state::store::kv::{self, Table};
-use crate::state::store::rows::Row;
+use crate::state::store::rows::{OwnedRow, Row};
 use crate::state::store::{Applied, Command, Store, StoreChange, expiry};
 
-/// The largest number of keys under one prefix whose change by one command is recorded. Recording blocks other writes, so a larger
-/// change restarts the history of the prefix instead.
+/// The maximum number of keys per prefix that are recorded for one command. Recording blocks other writes. If a command
+/// changes more keys, the prefix's history is therefore restarted instead.
 pub(super) const MAX_RECORDED_KEYS: usize = 100_000;
 
 impl Store {
-    /// Applies a command at a visible index while some prefix has history.
+    /// Applies a command and records its effect in key history. `index` is the visible index. Used while at least one
+    /// prefix has history.
     pub(in crate::state::store) fn execute_with_history(&mut self, index: Index, command: Command) -> Applied {
         let (stamp, command) = match command {
             Command::Stamped(stamped) => (stamped.stamp, stamped.command),
@@ -34,14 +34,14 @@ impl Store {
         }
     }
 
-    /// Applies a command that changes at most one key. This avoids the clone of the table, which would make each write copy a path
-    /// of the tree.
+    /// Applies and records a command that changes at most one key. This fast path does not clone the table. With a
+    /// clone, each write would have to copy a path of the tree.
     fn record_one(&mut self, event: Event, key: &Key, command: Command) -> Applied {
-        let Some(position) = self.history.position(key) else { return self.execute(event.index, command) };
-        let previous = self.kv.entry(key).map(|row| Arc::new(row.entry()));
+        let Some(position) = self.history.0.position(key) else { return self.execute(event.index, command) };
+        let previous = self.kv.entry(key).map(OwnedRow::from);
         let applied = self.execute(event.index, command);
         if !applied.touched.is_empty() {
-            self.history.0[position].record(key, Change { event, previous });
+            self.history.0.record(position, key, Change { event, previous });
         }
         applied
     }
@@ -50,21 +50,21 @@ impl Store {
     pub(super) fn recording(&mut self, event: Event, apply: impl FnOnce(&mut Self) -> Applied) -> Applied {
         let before = self.kv.clone();
         let applied = apply(self);
-        for tracked in &mut self.history.0 {
-            let prefix = tracked.prefix.clone();
+        for position in 0..self.history.0.count() {
+            let prefix = self.history.0.name(position).clone();
             let Some(changed) = changed_keys(&prefix, [&before, &self.kv], event.index, &applied.touched) else {
-                tracked.restart(event.index);
+                self.history.0.get_mut()[position].restart(event.index);
                 continue;
             };
             for (key, row) in changed {
-                tracked.record(key, Change { event, previous: row.map(|row| Arc::new(row.entry())) });
+                self.history.0.record(position, key, Change { event, previous: row.map(OwnedRow::from) });
             }
         }
         applied
     }
 }
 
-/// Returns the key of a command that can change only that key.
+/// Returns the key of a single-key command, or `None` for any other command.
 fn only_key(command: &Command) -> Option<&Key> {
     let write = match command {
         Command::Kv(write) => write,
@@ -80,11 +80,11 @@ fn only_key(command: &Command) -> Option<&Key> {
     }
 }
 
-/// Returns the keys under a prefix that the entry at `index` has changed, each with its former row. Returns `None` if there are more
-/// than [`MAX_RECORDED_KEYS`].
+/// Finds the keys under `prefix` that the log entry at `index` has changed. Returns each key with its previous row, or
+/// `None` if more than [`MAX_RECORDED_KEYS`] keys changed.
 ///
-/// One server may report a large change as a tree and another as single keys. `touched` therefore only says where to look, and the
-/// two tables decide.
+/// `touched` can differ between servers, because a large change is reported either as a tree or as single keys.
+/// `touched` therefore only narrows the search. The result comes from comparing the two tables.
 fn changed_keys<'a>(
     prefix: &'a [u8],
     [before, after]: [&'a Table; 2],

@@ -1,4 +1,4 @@
-//! Rollback: one atomic write that returns keys to their state at an earlier index.
+//! Rollback: one atomic write that reverts keys to their state at an earlier index.
 
 use super::key_log::Event;
 use crate::api::history::{Answer, Difference, MAX_ROLLBACK_BYTES, MAX_ROLLBACK_KEYS, Problem, Scope, size_of_item};
@@ -8,7 +8,8 @@ use crate::state::store::kv::{Command, Mode};
 use crate::state::store::{Applied, Store};
 
 impl Store {
-    /// Returns the changes that a rollback makes, in the order of their keys. Returns `None` if a condition does not hold.
+    /// Returns the changes that a rollback would make, in key order. Returns `None` if the `cas` or `judged_at`
+    /// condition does not hold.
     ///
     /// # Errors
     /// Fails if history does not cover the index, or if the rollback exceeds a limit.
@@ -29,7 +30,7 @@ impl Store {
             Scope::Prefix(prefix) if cas == Index(0) => self.kv.entries_under(prefix).next().is_none(),
             Scope::Prefix(_) => is_unchanged_since(cas),
             Scope::Key(key) => {
-                // A restored entry keeps a modify index below that of the restore.
+                // A restored entry keeps its modify index, which is lower than the index of the restore.
                 let modified = self.kv.entry(key).map_or(Index(0), |entry| entry.modify_index);
                 cas == modified || cas > modified && is_unchanged_since(cas)
             }
@@ -51,7 +52,7 @@ impl Store {
         Ok(Some(steps))
     }
 
-    /// Returns the response to a rollback with this plan at the current index.
+    /// Builds the response to a rollback. The response lists the keys in `plan`, and carries the current visible index.
     pub(crate) fn rollback_response(&self, plan: Option<&[Difference]>) -> Response {
         let keys = |exists: bool| {
             let steps = plan.unwrap_or_default().iter().filter(|step| step.after.is_some() == exists);
@@ -61,7 +62,7 @@ impl Store {
         answer.into_response(ReadMeta { index: self.visible_index(), ..ReadMeta::default() })
     }
 
-    /// Applies a rollback. Its writes are recorded like any others, so a rollback can be rolled back.
+    /// Applies a rollback. Its writes are recorded like any others, so a rollback can itself be rolled back.
     pub(super) fn roll_back(
         &mut self,
         event: Event,

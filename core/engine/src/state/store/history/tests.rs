@@ -1,3 +1,5 @@
+//! Tests of key history: versions, retention limits, purges, rollbacks and restores.
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -42,7 +44,7 @@ fn enable(store: &mut Store, prefix: &'static str, settings: Settings) -> Result
     apply(store, Command::Enable { prefix: prefix.into(), settings })
 }
 
-/// Applies a command as it comes out of the log. Its time of day in seconds is its log index.
+/// Stamps, encodes, decodes and applies a command. The stamp's time in seconds equals the log index.
 fn apply(store: &mut Store, command: impl Into<AnyCommand>) -> Result<Response, Error> {
     let index = store.index().next();
     let (bytes, needed) = command.into().stamped(Some(Duration::from_secs(index.0)), Some(WRITER)).encode();
@@ -119,7 +121,7 @@ fn versions(store: &Store, scope: &Scope) -> Vec<Version> {
     }
 }
 
-/// Returns whether the condition of the rollback held.
+/// Applies a rollback, and returns whether its condition held.
 fn roll_back(store: &mut Store, scope: Scope, to: Index, cas: Option<Index>) -> Result<bool, Problem> {
     let response = apply(store, Command::Rollback { scope, to, cas, judged_at: None }).map_err(problem)?;
     let Response::History(read) = response else { panic!("{response:?}") };
@@ -160,6 +162,32 @@ fn versions_have_their_index_time_and_writer() {
 }
 
 #[test]
+fn contents_do_not_depend_on_when_changes_are_replayed() {
+    let settings = Settings { max_versions: 3, max_bytes: 16 << 10, ..Settings::default() };
+    let [mut eager, mut helped, mut unread] = [(); 3].map(|()| enabled(settings));
+    let mut checkpoints = 0;
+    for number in 0..34_000 {
+        for store in [&mut eager, &mut helped, &mut unread] {
+            apply(store, set(format!("a/{}", number % 50), number.to_string(), Mode::Set)).unwrap();
+        }
+        let exact = eager.history.prefixes()[0].next_expiry();
+        assert!(unread.next_history_expiry().is_some() && unread.next_history_expiry() <= exact);
+        if let Some(checkpoint) = helped.take_history_checkpoint() {
+            checkpoint.build();
+            checkpoints += 1;
+        }
+        if number % 4999 == 10 {
+            // Reading a clone leaves the original deferred.
+            let clones = [&helped, &unread].map(Store::clone);
+            assert!(clones.iter().all(|clone| clone.has_deferred_history() && *clone == eager));
+        }
+    }
+    assert_eq!(checkpoints, 2);
+    apply(&mut unread, Command::Prune { time: Duration::ZERO }).unwrap();
+    assert_eq!(unread.next_history_expiry(), eager.history.prefixes()[0].next_expiry());
+}
+
+#[test]
 fn prefixes_do_not_overlap() {
     let mut store = enabled(Settings::default());
     for overlapping in ["", "a", "a/b"] {
@@ -193,7 +221,7 @@ fn each_bound_discards_the_oldest_versions() {
 }
 
 #[test]
-fn a_current_version_keeps_its_stamp_until_the_room_is_needed() {
+fn current_version_keeps_its_stamp_until_the_size_limit_evicts_it() {
     let mut store = enabled(Settings { max_bytes: 2048, ..Settings::default() });
     put(&mut store, "a/k", "old");
     let written = put(&mut store, "a/k", "new");
@@ -286,7 +314,7 @@ fn a_restore_keeps_the_history_of_the_image_and_leaves_a_gap() {
     let (first, saved) = (put(&mut store, "a/k", "1"), put(&mut store, "a/k", "2"));
     let image = store.clone();
     let undone = put(&mut store, "a/k", "3");
-    // The index of the second store is shifted, because it is behind the image.
+    // The second store is behind the image, so the restore shifts its index.
     for mut store in [store, plain()] {
         restore(&mut store, &image);
         let restored = store.visible_index();
@@ -353,7 +381,7 @@ fn any_command() -> impl Strategy<Value = AnyCommand> {
 
 proptest! {
     #[test]
-    fn reads_are_true_or_fail_and_servers_agree(
+    fn reads_are_correct_or_fail_and_servers_agree(
         commands in vec(any_command(), 1..40),
         max_versions in select(&[2, 4, 1000][..]),
         max_bytes in select(&[2048, 1 << 20][..]),

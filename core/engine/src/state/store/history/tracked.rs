@@ -1,4 +1,4 @@
-//! The history of one prefix, and the enforcement of its bounds.
+//! The history of one prefix, and the enforcement of its retention limits.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -6,32 +6,35 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use super::key_log::{Change, Event, KeyLog};
+use super::tree_key::TreeKey;
 use crate::api::history::{Prefix, Scope, Settings};
 use crate::api::kv::Key;
 use crate::id::Index;
 use crate::state::store::kv::Table;
+use crate::state::store::rows::OwnedRow;
 use crate::time::Duration;
 
-/// The largest number of restores that the history of a prefix spans.
+/// The maximum number of restores that the history of a prefix can span.
 const MAX_GAPS: usize = 64;
 
-/// The indexes between the index of an image and that of its restore, both excluded. The states at these indexes are lost.
+/// A range of indexes that history cannot cover because of a restore. The range lies strictly between the image's index
+/// and the index of the restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::state::store) struct Gap {
     pub(in crate::state::store) after: Index,
     pub(in crate::state::store) before: Index,
 }
 
-/// The place of a log in the order of discarding. Idle logs come first, because they hold no earlier version.
+/// A log's position in the eviction order. Idle logs come first, because they hold no earlier version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct EvictionRank {
     can_expire: bool,
     /// The index of the log's oldest event.
     index: Index,
 }
 
-impl Place {
-    /// Returns the place of a log; `None` if the log has no event.
+impl EvictionRank {
+    /// Returns a log's position in the eviction order, or `None` if the log has no event.
     fn of(log: &KeyLog) -> Option<Self> {
         Some(Self { can_expire: log.can_expire(), index: log.oldest()?.index })
     }
@@ -39,31 +42,31 @@ impl Place {
 
 /// A prefix with history. Invariants:
 ///
-/// - each change of a key after both `since` and the floor of the key's log is in that log;
-/// - `order` has one item for each log;
-/// - the base of an idle log is not after `since`;
+/// - A key's log contains every change to the key after both `since` and the log's floor.
+/// - `order` has one item for each log.
+/// - The base of an idle log is not after `since`.
 /// - `bytes` is the sum of the sizes of the logs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::state::store) struct Tracked {
     pub(in crate::state::store) prefix: Key,
     pub(in crate::state::store) settings: Settings,
-    /// The index at which history was enabled, or the last index at which an event was discarded for its age or size.
+    /// The index at which the history starts. Initially, this is the index at which history was enabled. When the age
+    /// or size limit discards an event, the start moves to the index of that event.
     pub(in crate::state::store) since: Index,
-    /// The gaps that restores have left, in order.
+    /// The gaps left by restores, in order.
     pub(in crate::state::store) gaps: Vec<Gap>,
-    /// The logs by key. A write copies a path of this tree, and an `Arc` is cheaper to clone than a [`Key`].
-    logs: OrdMap<Arc<[u8]>, Arc<KeyLog>>,
-    order: OrdSet<(Place, Key)>,
+    logs: OrdMap<TreeKey, Arc<KeyLog>>,
+    order: OrdSet<(EvictionRank, TreeKey)>,
     bytes: u64,
 }
 
 impl Tracked {
-    /// Returns a history that starts at an index.
+    /// Creates a history that starts at the index `since`.
     pub(in crate::state::store) fn new(prefix: Key, settings: Settings, since: Index) -> Self {
         Self { prefix, settings, since, gaps: Vec::new(), logs: OrdMap::new(), order: OrdSet::new(), bytes: 0 }
     }
 
-    /// Returns the description for clients.
+    /// Returns the summary of this prefix that clients see.
     pub(super) fn summary(&self) -> Prefix {
         let Self { settings, since, bytes, .. } = *self;
         Prefix { prefix: self.prefix.clone(), settings, since, keys: self.logs.len(), bytes }
@@ -73,7 +76,7 @@ impl Tracked {
         self.logs.get(key).map(|log| &**log)
     }
 
-    /// Returns the logs from a bound on, in the order of their keys.
+    /// Returns the logs in key order, beginning at `start`.
     pub(in crate::state::store) fn logs_from<'a>(
         &'a self,
         start: Bound<&[u8]>,
@@ -81,7 +84,7 @@ impl Tracked {
         self.logs.range::<_, [u8]>((start, Bound::Unbounded)).map(|(_, log)| &**log)
     }
 
-    /// Returns the logs in a scope whose keys follow `after`.
+    /// Returns the logs in a scope, starting after the key `after` if given.
     pub(super) fn logs_in<'a>(
         &'a self,
         scope: &'a Scope,
@@ -92,8 +95,8 @@ impl Tracked {
         self.logs_from(start).take_while(move |log| scope.contains(&log.key))
     }
 
-    /// Records a change of a key, and enforces the bounds on versions and bytes.
-    pub(super) fn record(&mut self, key: &[u8], change: Change) {
+    /// Records a change to a key, and enforces the version and size limits.
+    fn record(&mut self, key: &[u8], change: Change) {
         let versions = self.settings.max_versions;
         self.update(key, |log| {
             log.push(change);
@@ -102,7 +105,43 @@ impl Tracked {
         self.enforce_size();
     }
 
-    /// Replaces the settings, and enforces the new bounds on versions and bytes.
+    /// Records many changes, which are given oldest first. The result is the same as from [`record`](Self::record).
+    pub(super) fn record_all(&mut self, changes: &[(&TreeKey, &Change)]) {
+        // A prefix that is at its size limit would almost certainly exceed the limit again.
+        let has_room = self.bytes < self.settings.max_bytes - self.settings.max_bytes / 128;
+        match has_room.then(|| self.clone().record_by_key(changes)).flatten() {
+            Some(recorded) => *self = recorded,
+            None => changes.iter().for_each(|(key, change)| self.record(key, (*change).clone())),
+        }
+    }
+
+    /// Records changes in key order, which visits each log once and the tree of logs from left to right. Returns `None`
+    /// if the prefix exceeds its size limit after any of the changes, because the order of the changes then matters.
+    fn record_by_key(mut self, changes: &[(&TreeKey, &Change)]) -> Option<Self> {
+        let (versions, mut bytes) = (self.settings.max_versions, self.bytes);
+        let mut by_key: Vec<_> =
+            changes.iter().enumerate().map(|(at, (key, _))| (key.word_at(self.prefix.len()), *key, at)).collect();
+        by_key.sort_unstable();
+        // For each change, the size of its key's log before and after the change.
+        let mut sizes = vec![(0, 0); changes.len()];
+        for same_key in by_key.chunk_by(|one, other| one.1 == other.1) {
+            self.update(same_key[0].1, |log| {
+                for &(.., at) in same_key {
+                    let before = log.size();
+                    log.push(changes[at].1.clone());
+                    log.trim(versions);
+                    sizes[at] = (before, log.size());
+                }
+            });
+        }
+        let fits = sizes.into_iter().all(|(before, after)| {
+            bytes = bytes + after - before;
+            bytes <= self.settings.max_bytes
+        });
+        fits.then_some(self)
+    }
+
+    /// Replaces the settings, and enforces the new version and size limits.
     pub(super) fn configure(&mut self, settings: Settings) {
         self.settings = settings;
         let too_long = self.logs.values().filter(|log| log.len() >= settings.max_versions as usize);
@@ -113,12 +152,12 @@ impl Tracked {
         self.enforce_size();
     }
 
-    /// Discards everything before an index.
+    /// Discards all history, and starts again at `index`.
     pub(super) fn restart(&mut self, index: Index) {
         *self = Self::new(self.prefix.clone(), self.settings, index);
     }
 
-    /// Discards the changes of the keys in a scope. A log stays behind for each of them, so that reads of earlier indexes fail.
+    /// Discards the changes to the keys in a scope. Each key keeps an empty log, so that reads at earlier indexes fail.
     pub(super) fn purge(&mut self, event: Event, scope: &Scope) {
         if matches!(scope, Scope::Prefix(prefix) if self.prefix.starts_with(prefix)) {
             return self.restart(event.index);
@@ -141,30 +180,33 @@ impl Tracked {
         }
     }
 
-    /// Returns the item of the oldest event to which the age limit applies.
-    fn next_to_expire(&self) -> Option<&(Place, Key)> {
-        self.order.get_next(&(Place { can_expire: true, index: Index(0) }, Key::new()))
+    /// Returns the item in `order` for the next event to expire. This is the oldest event to which the age limit
+    /// applies.
+    fn next_to_expire(&self) -> Option<&(EvictionRank, TreeKey)> {
+        self.order.get_next(&(EvictionRank { can_expire: true, index: Index(0) }, TreeKey::new(&[])))
     }
 
-    /// Returns the time of day at which the oldest event exceeds the age limit. An event without a time has exceeded it.
+    /// Returns the wall-clock time at which the oldest event exceeds the age limit. An event without a timestamp counts
+    /// as already expired.
     pub(super) fn next_expiry(&self) -> Option<Duration> {
         let (_, key) = self.next_to_expire()?;
         Some(self.log(key)?.oldest()?.stamp.time.unwrap_or_default().saturating_add(self.settings.max_age))
     }
 
-    /// Discards the oldest event for its age. A key that exists in `table` keeps the time and author of its current version.
+    /// Discards the oldest event because it has exceeded the age limit. If the event's key exists in `table`, the log
+    /// keeps the time and author of the key's current version.
     pub(super) fn expire_oldest(&mut self, table: &Table) {
         let Some((place, key)) = self.next_to_expire().cloned() else { return };
         self.discard(place, &key, table.entry(&key).is_some());
     }
 
-    /// Discards the oldest event of the prefix to make room.
+    /// Discards the oldest event of the prefix to free capacity.
     fn discard_oldest(&mut self) {
         let Some((place, key)) = self.order.get_min().cloned() else { return };
         self.discard(place, &key, false);
     }
 
-    fn discard(&mut self, place: Place, key: &[u8], may_idle: bool) {
+    fn discard(&mut self, place: EvictionRank, key: &[u8], may_idle: bool) {
         self.since = self.since.max(place.index);
         self.update(key, |log| log.discard_oldest(may_idle));
     }
@@ -175,31 +217,34 @@ impl Tracked {
         }
     }
 
-    /// Changes the log of a key, and keeps `order` and `bytes` in line. Creates and removes the log as needed.
+    /// Modifies the log of a key, and updates `order` and `bytes` to match. Creates or removes the log as needed.
     fn update(&mut self, key: &[u8], change: impl FnOnce(&mut KeyLog)) {
-        let log = match self.logs.get_mut(key) {
-            Some(log) => log,
-            None => self.logs.entry(key.into()).or_insert_with(|| Arc::new(KeyLog::new(Key::copy_from_slice(key)))),
+        let (tree_key, log) = match self.logs.get_key_value_mut(key) {
+            Some(found) => found,
+            None => {
+                self.logs.insert(TreeKey::new(key), Arc::new(KeyLog::new(Key::copy_from_slice(key))));
+                self.logs.get_key_value_mut(key).expect("the log was just inserted")
+            }
         };
         let log = Arc::make_mut(log);
-        let (old_place, old_size) = (Place::of(log), log.size());
+        let (old_place, old_size) = (EvictionRank::of(log), log.size());
         change(log);
         self.bytes = self.bytes + log.size() - old_size;
-        let new_place = Place::of(log);
+        let new_place = EvictionRank::of(log);
         if new_place == old_place {
             return;
         }
         if let Some(place) = old_place {
-            self.order.remove(&(place, log.key.clone()));
+            self.order.remove(&(place, tree_key.clone()));
         }
         if let Some(place) = new_place {
-            self.order.insert((place, log.key.clone()));
+            self.order.insert((place, tree_key.clone()));
         } else {
             self.logs.remove(key);
         }
     }
 
-    /// Returns whether the indexes of the prefix itself are possible in an image whose index is `visible`.
+    /// Returns whether `since` and the gaps are consistent with `visible`, which is the image's visible index.
     pub(super) fn has_valid_indexes(&self, visible: Index) -> bool {
         let bounds = self.gaps.iter().flat_map(|gap| [gap.after, gap.before]);
         self.since <= visible && self.gaps.len() <= MAX_GAPS && bounds.chain([visible]).is_sorted()
@@ -210,24 +255,62 @@ impl Tracked {
         self.update(key, |log| (log.base, log.is_purged) = (Some(base), is_purged));
     }
 
-    /// Adds a change from an image, if it follows the other events of its key.
+    /// Adds a change from an image. The change must be newer than all other events of its key.
     pub(in crate::state::store) fn load_change(&mut self, key: &[u8], change: Change) -> Result<(), &'static str> {
         let index = change.event.index;
         let is_late = index >= self.since && self.log(key).map_or(Index(0), KeyLog::newest) < index;
-        if !is_late || change.previous.as_ref().is_some_and(|entry| *entry.key != *key || entry.modify_index >= index) {
+        let previous = change.previous.as_ref().map(OwnedRow::row);
+        if !is_late || previous.is_some_and(|row| row.key != key || row.modify_index >= index) {
             return Err("a change in the history of a key has an invalid index or entry");
         }
         self.update(key, |log| log.push(change));
         Ok(())
     }
 
-    /// Returns whether each log from an image has its changes, unless the log marks a purge or its changes have expired.
+    /// Returns whether the loaded logs are complete. A log without changes is valid only if it marks a purge, or if it
+    /// is so old that its changes have expired.
     pub(in crate::state::store) fn is_complete(&self) -> bool {
         self.order.iter().take_while(|(place, _)| !place.can_expire).all(|(place, _)| place.index <= self.since)
     }
 }
 
-/// Returns the prefix of the keys that are under both prefixes; `None` if there can be no such key.
+/// Returns the overlap of two prefixes. If one prefix starts with the other, the overlap is the longer prefix.
+/// Otherwise the result is `None`.
 pub(super) fn overlap<'a>(one: &'a [u8], other: &'a [u8]) -> Option<&'a [u8]> {
     if other.starts_with(one) { Some(other) } else { one.starts_with(other).then_some(one) }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::state::store::history::Stamp;
+
+    proptest! {
+        #[test]
+        fn recording_many_changes_equals_recording_each(
+            batches in vec(vec((0..3u8, 0..12usize), 1..30), 1..5),
+            max_versions in 2..6u32,
+            max_bytes in 1024..40_000u64,
+        ) {
+            let settings = Settings { max_versions, max_bytes, ..Settings::default() };
+            let mut each = Tracked::new(Key::from_static(b"p/"), settings, Index(0));
+            let mut many = each.clone();
+            let mut indexes = 1..;
+            for batch in batches {
+                let change = |((byte, length), index): ((u8, usize), u64)| {
+                    let event = Event { index: Index(index), stamp: Stamp::default() };
+                    (TreeKey::new(&[&b"p/"[..], &vec![byte; length]].concat()), Change { event, previous: None })
+                };
+                let changes: Vec<_> = batch.into_iter().zip(&mut indexes).map(change).collect();
+                for (key, change) in &changes {
+                    each.record(key, change.clone());
+                }
+                many.record_all(&changes.iter().map(|(key, change)| (key, change)).collect::<Vec<_>>());
+                prop_assert_eq!(&many, &each);
+            }
+        }
+    }
 }

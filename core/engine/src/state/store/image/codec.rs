@@ -1,4 +1,4 @@
-//! The encoding of a row's fields. Each type implements [`Field`] once, for writing and for reading.
+//! The encoding of row fields. Each type implements [`Field`], which covers both encoding and decoding.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -25,24 +25,24 @@ use crate::state::store::history::{Event, Gap, Stamp};
 use crate::state::store::rows::Fields;
 use crate::time::Duration;
 
-/// The reason why bytes are no row.
+/// The reason why bytes are not a valid row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BadRow {
     /// The kind of the row is unknown.
     Unknown(u8),
-    /// The bytes end before the row does, or a field has an invalid value.
+    /// The row is truncated, or a field has an invalid value.
     Malformed,
 }
 
 /// The destination of encoded fields.
 pub(super) trait Output {
-    /// Returns the version of the protocol whose fields are written.
+    /// Returns the protocol version, which determines the fields to write.
     fn protocol(&self) -> Protocol;
 
     fn put(&mut self, bytes: &[u8]);
 }
 
-/// Appends the fields to a buffer.
+/// An output that appends the fields to a buffer.
 pub(super) struct Appended<'b>(pub(super) Protocol, pub(super) &'b mut Vec<u8>);
 
 impl Output for Appended<'_> {
@@ -55,7 +55,7 @@ impl Output for Appended<'_> {
     }
 }
 
-/// Adds up the sizes of the fields.
+/// An output that only sums the sizes of the fields.
 pub(super) struct Size(pub(super) Protocol, pub(super) usize);
 
 impl Output for Size {
@@ -68,10 +68,10 @@ impl Output for Size {
     }
 }
 
-/// The rest of the encoded fields.
+/// The encoded fields that remain to be decoded.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Input<'a> {
-    /// The version of the protocol whose fields are there.
+    /// The protocol version, which determines the fields that are present.
     pub(super) protocol: Protocol,
     pub(super) rest: &'a [u8],
 }
@@ -90,7 +90,7 @@ impl<'a> Input<'a> {
     }
 }
 
-/// A type with an encoding. It is part of a format on disks: it never changes.
+/// A type that can be encoded in a row. The encoding is part of the on-disk format and must never change.
 pub(super) trait Field<'a>: Sized {
     /// Appends the value to `out`.
     fn encode(&self, out: &mut impl Output);
@@ -99,7 +99,7 @@ pub(super) trait Field<'a>: Sized {
     fn decode(input: &mut Input<'a>) -> Result<Self, BadRow>;
 }
 
-/// Implements [`Field`] for numbers, in little endian.
+/// Implements [`Field`] for numbers, in little-endian byte order.
 macro_rules! numbers {
     ($($type:ty),+) => {$(
         impl<'a> Field<'a> for $type {
@@ -116,8 +116,9 @@ macro_rules! numbers {
 
 numbers!(u8, u32, u64, i64, f64);
 
-/// Implements [`Field`] for structs, as the sequence of their fields in the given order. Behind a version stand the fields that it has added:
-/// an image of an earlier one has the default instead. One behind a bar has a row of its own.
+/// Implements [`Field`] for structs by encoding their fields in the given order. A version label marks the fields that
+/// were added in that protocol version. These fields get their default value when an older image is decoded. A field
+/// after `|` is stored in a separate row.
 macro_rules! structs {
     ($($type:ty { $($field:tt),+ $(; $version:ident: $($later:ident),+)* $(| $apart:ident)? })+) => {$(
         impl<'a> Field<'a> for $type {
@@ -204,7 +205,8 @@ structs! {
     Gap { after, before }
 }
 
-/// Implements [`Field`] for types that are encoded as another: given the conversions to and from that type.
+/// Implements [`Field`] for a type that is encoded as another type. The caller supplies the conversions in both
+/// directions.
 macro_rules! converted {
     ($($type:ty as $other:ty { $encode:expr, $decode:expr })+) => {$(
         impl<'a> Field<'a> for $type {
@@ -259,7 +261,7 @@ impl<'a> Field<'a> for Uuid {
     }
 }
 
-/// Always has the size of an ID, which is all zeros if there is none.
+/// Encoded with a fixed size: a flag, followed by an ID that is all zeros for `None`.
 impl<'a> Field<'a> for Option<Uuid> {
     fn encode(&self, out: &mut impl Output) {
         self.is_some().encode(out);
@@ -337,7 +339,7 @@ impl<'a, T: Field<'a>> Field<'a> for Vec<T> {
     }
 }
 
-/// The keys ascend.
+/// Encoded with the keys in ascending order.
 impl<'a, V: Field<'a>> Field<'a> for BTreeMap<String, V> {
     fn encode(&self, out: &mut impl Output) {
         encode_count(self.len(), out);
@@ -360,7 +362,7 @@ impl<'a, V: Field<'a>> Field<'a> for BTreeMap<String, V> {
     }
 }
 
-/// Implements [`Field`] for values that may be absent: a flag, and the value if it exists.
+/// Implements [`Field`] for optional values, which are encoded as a flag followed by the value if it is present.
 macro_rules! optional {
     ($($type:ty),+) => {$(
         impl<'a> Field<'a> for Option<$type> {

@@ -1,4 +1,4 @@
-//! Decodes a store from the pieces of its image.
+//! Decodes a store from the chunks of its image.
 
 use std::fmt;
 
@@ -22,22 +22,23 @@ use crate::state::store::prepared::Queries;
 use crate::state::store::restore::Staging;
 use crate::state::store::{Delay, Store, kv};
 
-/// A decoder that builds the store along the way. Buffers one piece at most; a clone copies that buffer.
+/// An incremental decoder that builds a store from an image. The decoder buffers at most one chunk. Cloning the decoder
+/// copies that buffer.
 #[derive(Clone)]
 pub struct Decoder {
-    /// The beginning of an incomplete piece.
+    /// The bytes of the current chunk that have arrived so far.
     buffer: Vec<u8>,
     /// The first error.
     failed: Option<Damaged>,
     meta: Bytes,
     store: Store,
-    /// Whether to load a restoration that was in progress.
+    /// Whether to load the unfinished restore that an image may contain.
     keep_staging: bool,
-    /// The newest version of the protocol that the image may be of.
+    /// The newest protocol version that the image may have.
     newest: Protocol,
     /// The kind of the last row.
     kind: Kind,
-    /// The key of the last row, if its kind has one that must ascend.
+    /// The key of the last row, if rows of its kind must be sorted by key.
     key: Option<Key>,
     complete: bool,
     pieces: u32,
@@ -83,21 +84,21 @@ impl Decoder {
         }
     }
 
-    /// Returns a decoder for a restoration. It ignores a restoration that was in progress when the image was made, as
-    /// that one belongs to another log.
+    /// Creates a decoder for a restore. The image may itself contain an unfinished restore. This decoder ignores the
+    /// unfinished restore, because it belongs to a different log.
     pub(in crate::state::store) fn without_staging() -> Self {
         Self { keep_staging: false, ..Self::new() }
     }
 
-    /// Refuses an image that is of a newer version of the protocol than this one.
+    /// Makes the decoder reject images from protocol versions newer than `newest`.
     pub fn limit(&mut self, newest: Protocol) {
         self.newest = newest;
     }
 
-    /// Reads the next bytes, which may be split anywhere.
+    /// Decodes the next bytes of the image. The input may be split at any offset.
     ///
     /// # Errors
-    /// Fails if the bytes are no continuation of the image; then all later calls fail too.
+    /// Fails if the bytes are not a valid continuation of the image. All later calls then fail too.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), Damaged> {
         if self.failed.is_none() {
             self.failed = self.read(bytes).err();
@@ -105,27 +106,27 @@ impl Decoder {
         self.failed.clone().map_or(Ok(()), Err)
     }
 
-    /// Returns whether the last piece was read.
+    /// Returns whether the last chunk has been read.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.complete && self.failed.is_none()
     }
 
-    /// Returns whether the rows that were read include key history.
+    /// Returns whether the rows read so far include key history.
     pub(in crate::state::store) fn has_history(&self) -> bool {
         self.store.has_history()
     }
 
-    /// Returns the number of pieces that were read.
+    /// Returns the number of chunks read so far.
     #[must_use]
     pub fn pieces(&self) -> u32 {
         self.pieces
     }
 
-    /// Returns the metadata that the writer added, and the store.
+    /// Returns the writer's metadata and the decoded store.
     ///
     /// # Errors
-    /// Fails if bytes are missing or were rejected.
+    /// Fails if the image is incomplete or invalid.
     pub fn finish(self) -> Result<(Bytes, Store), Damaged> {
         match self.failed {
             Some(damaged) => Err(damaged),
@@ -203,14 +204,14 @@ impl Decoder {
         Ok(())
     }
 
-    /// Checks that a row of this kind may come now.
+    /// Checks that a row of the kind `next` may follow the previous row.
     fn order(&mut self, next: Kind) -> Result<(), &'static str> {
         let last = self.kind;
         let in_order = match next {
             Kind::Meta => self.rows == 0,
             Kind::State | Kind::Autopilot | Kind::Kv | Kind::Restoring => self.rows > 0 && next as u8 == last as u8 + 1,
             Kind::Session | Kind::Entry | Kind::Tombstone | Kind::Staged => last >= Kind::Kv && next >= last,
-            // Each table may be missing, so its first row may follow those of any earlier one.
+            // Any table may be missing, so a table's first row may follow the rows of any earlier table.
             Kind::Catalog | Kind::Queries | Kind::Tokens => (Kind::Kv..next).contains(&last),
             Kind::Query => (Kind::Queries..=next).contains(&last),
             Kind::Token | Kind::TokenTombstone => (Kind::Tokens..=next).contains(&last),
@@ -273,12 +274,12 @@ impl Decoder {
             }
             Row::Session { session } => self.session(session.into_owned())?,
             Row::Entry { entry } => {
-                self.ascend(entry.key)?;
+                self.check_key_order(entry.key)?;
                 self.store.kv.load(entry, &self.store.sessions)?;
             }
             Row::Tombstone { index, key } => {
                 let key = Key::copy_from_slice(key);
-                self.ascend(&key)?;
+                self.check_key_order(&key)?;
                 self.store.kv.load_tombstone(key, index)?;
             }
             Row::Staged { number, bytes } => self.staged(number, bytes)?,
@@ -293,7 +294,7 @@ impl Decoder {
             Row::Check { check } => catalog.load_check(check.into_owned())?,
             Row::Coordinate { node } => catalog.load_coordinate(node.into_owned())?,
             Row::ModifyIndex { index, .. } if index > visible => {
-                return Err("a catalog topic has an invalid modify index");
+                return Err("a catalog index for blocking queries is out of range");
             }
             Row::ModifyIndex { index, topic } => catalog.load_modify_index(topic.into_owned(), index)?,
             Row::Sessions { changed } | Row::NodeSessions { changed, .. } if changed > visible => {
@@ -317,7 +318,7 @@ impl Decoder {
             }
             Row::Token { token } => tokens.load(token.into_owned())?,
             Row::TokenTombstone { index, id } => {
-                self.ascend(&Key::copy_from_slice(id.as_bytes()))?;
+                self.check_key_order(&Key::copy_from_slice(id.as_bytes()))?;
                 self.store.tokens.load_tombstone(id, index)?;
             }
             Row::CheckDefinition { node, id, definition } => {
@@ -330,7 +331,7 @@ impl Decoder {
             Row::Policy { policy } => tokens.policies.load(policy.into_owned(), tokens.policies_changed)?,
             Row::Role { role } => tokens.roles.load(role.into_owned(), tokens.policies_changed)?,
             Row::RecordTombstone { index, key } => {
-                self.ascend(&Key::copy_from_slice(key))?;
+                self.check_key_order(&Key::copy_from_slice(key))?;
                 self.store.tokens.load_record_tombstone(key, index)?;
             }
             Row::Replica { replica } => tokens.replica = Some(replica.into_owned()),
@@ -341,11 +342,11 @@ impl Decoder {
                 history::load(&mut self.store, row)?;
             }
             Row::ExpiryClock { changed, .. } if changed == Index(0) || changed > visible => {
-                return Err("the expiry clock has an invalid index");
+                return Err("the clock for key TTLs has an invalid modify index");
             }
             Row::ExpiryClock { time, changed } => self.store.kv.expiries.clock = Clock { time, changed },
             Row::Expiry { deadline, ttl, expires_after, key } => {
-                self.ascend(key)?;
+                self.check_key_order(key)?;
                 self.store.kv.expiries.insert(key, Expiry { deadline, lifetime: Lifetime { ttl, expires_after } });
             }
             Row::End { .. } => unreachable!("the end row is handled separately"),
@@ -373,24 +374,30 @@ impl Decoder {
         if !self.keep_staging {
             return Ok(());
         }
-        let staging = self.store.staging.as_mut().ok_or("a chunk is staged although no restore is in progress")?;
+        let staging = self
+            .store
+            .staging
+            .as_mut()
+            .ok_or("the snapshot contains a chunk of an unfinished restore, but no restore is in progress")?;
         if number != staging.pieces() {
-            return Err("staged chunks are out of order");
+            return Err("the chunks of an unfinished restore are out of order");
         }
-        staging.push(Bytes::copy_from_slice(bytes), self.store.protocol).map_err(|_| "a staged chunk is damaged")
+        staging
+            .push(Bytes::copy_from_slice(bytes), self.store.protocol)
+            .map_err(|_| "a chunk of an unfinished restore is damaged")
     }
 
     fn lock_delay(&mut self, delay: Delay, key: &[u8]) -> Result<(), &'static str> {
         let key = Key::copy_from_slice(key);
-        self.ascend(&key)?;
+        self.check_key_order(&key)?;
         if delay.since == Index(0) || delay.since > self.store.visible_index() || delay.length.is_zero() {
             return Err("a lock delay has an invalid index or duration");
         }
         self.store.kv.load_delay(key, delay)
     }
 
-    /// Checks that the key of a row follows that of the previous one.
-    fn ascend(&mut self, key: &[u8]) -> Result<(), &'static str> {
+    /// Checks that a row's key sorts after the key of the previous row.
+    fn check_key_order(&mut self, key: &[u8]) -> Result<(), &'static str> {
         if self.key.as_deref().is_some_and(|last| last >= key) {
             return Err("keys are out of order");
         }
@@ -406,7 +413,7 @@ impl Decoder {
             return Err("the totals in the end marker do not match the snapshot's contents");
         }
         if self.store.staging.as_ref().is_some_and(|staging| staging.pieces() == 0) {
-            return Err("an unfinished restore has no staged chunks");
+            return Err("an unfinished restore has no chunks");
         }
         if !self.store.history.prefixes().iter().all(Tracked::is_complete) {
             return Err("the history of a key has no changes");

@@ -1,4 +1,4 @@
-//! Encodes a store into the pieces of its image.
+//! Encodes a store into the chunks of its image.
 
 use std::borrow::{Borrow, Cow};
 use std::fmt;
@@ -18,11 +18,11 @@ use crate::state::store::catalog::{CatalogTopic, Name};
 use crate::state::store::expiry::{Clock, Expiry};
 use crate::state::store::kv::Sweeping;
 
-/// So many rows are settled before each piece.
+/// The number of rows to sweep before encoding each chunk. Sweeping writes pending changes to the rows.
 const SWEPT_ROWS: usize = 4096;
 
-/// An encoder of a store. A clone costs O(1) and continues from the same piece, so that a sender can keep one to resume
-/// from.
+/// An encoder that produces a store's image in chunks. Cloning is O(1), and a clone continues from the same chunk. A
+/// sender can therefore keep a clone as a resume point.
 #[derive(Clone)]
 pub struct Encoder {
     meta: Bytes,
@@ -34,7 +34,7 @@ pub struct Encoder {
     checksums: u32,
 }
 
-/// The next row: the first one of a table, or the one after this key.
+/// The position of the next row to encode. This is either the start of a table, or the row after a given key.
 #[derive(Clone, Debug)]
 enum Next {
     Head,
@@ -76,34 +76,34 @@ enum Next {
 }
 
 impl Encoder {
-    /// Returns an encoder for `store` with pieces of about `piece_bytes`; a larger row makes a piece of its own.
-    /// [`Decoder::finish`](super::Decoder::finish) returns `meta`.
+    /// Creates an encoder for `store` with chunks of about `piece_bytes`. A row that is larger than that gets a
+    /// separate chunk. `meta` is stored in the image and returned by [`Decoder::finish`](super::Decoder::finish).
     #[must_use]
     pub fn new(meta: Bytes, store: Store, piece_bytes: usize) -> Self {
         let piece_bytes = piece_bytes.min(MAX_PAYLOAD_BYTES);
         Self { meta, store, piece_bytes, next: Next::Head, pieces: 0, rows: 0, checksums: 0 }
     }
 
-    /// Returns the number of pieces so far, which is the number of the next one.
+    /// Returns the number of chunks encoded so far, which is also the number of the next chunk.
     #[must_use]
     pub fn pieces(&self) -> u32 {
         self.pieces
     }
 
-    /// Returns the store without encoding the rest.
+    /// Returns the store without encoding the remaining chunks.
     #[must_use]
     pub fn into_store(self) -> Store {
         self.store
     }
 
-    /// Returns whether the last piece was encoded.
+    /// Returns whether the last chunk has been encoded.
     #[must_use]
     pub fn is_finished(&self) -> bool {
         matches!(self.next, Next::Nothing)
     }
 
-    /// Returns the next piece; `None` after the last one. Takes time for the piece's content, however large the store
-    /// is.
+    /// Returns the next chunk, or `None` after the last chunk. The cost depends on the size of the chunk, not on the
+    /// size of the store.
     pub fn next_piece(&mut self) -> Option<Bytes> {
         let piece = match self.next {
             Next::Head => self.head(),
@@ -111,7 +111,7 @@ impl Encoder {
             Next::Nothing => return None,
             _ => self.some_rows(),
         };
-        // No row was left for another piece.
+        // No rows were left, so emit the last chunk instead.
         let piece = if piece.rows == 0 { self.end() } else { piece };
         Some(self.seal(piece))
     }
@@ -125,7 +125,7 @@ impl Encoder {
         bytes.into()
     }
 
-    /// Encodes the first piece, with the rows that come once.
+    /// Encodes the first chunk, which holds the rows that occur at most once.
     fn head(&mut self) -> Piece {
         let store = &self.store;
         let mut piece = Piece::new(self.store.protocol, 0);
@@ -145,7 +145,7 @@ impl Encoder {
         piece
     }
 
-    /// Encodes the last piece.
+    /// Encodes the last chunk.
     fn end(&mut self) -> Piece {
         let mut piece = Piece::new(self.store.protocol, 0);
         piece.push(&Row::End { pieces: self.pieces, rows: self.rows, checksums: self.checksums });
@@ -153,9 +153,9 @@ impl Encoder {
         piece
     }
 
-    /// Encodes as many rows as fit into one piece; none if there are no more.
+    /// Encodes as many rows as fit into one chunk. The chunk is empty if no rows are left.
     fn some_rows(&mut self) -> Piece {
-        // What is not settled is looked for again with each piece.
+        // Settle some rows, because every chunk has to search the unsettled rows again.
         self.store.sweep(Sweeping { rows: SWEPT_ROWS, ..Sweeping::default() });
         let mut piece = Piece::new(self.store.protocol, self.piece_bytes);
         while !piece.full && !matches!(self.next, Next::End) {
@@ -194,7 +194,7 @@ impl fmt::Debug for Encoder {
     }
 }
 
-/// Adds sessions, keys and staged pieces to a piece while they fit, and returns the next row.
+/// Adds sessions, keys and staged chunks to `piece` until the chunk is full. Returns the next position.
 fn kv_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     match next {
         Next::Sessions(after) => {
@@ -221,7 +221,7 @@ fn kv_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     }
 }
 
-/// Adds rows of the catalog to a piece while they fit, and returns the next row.
+/// Adds catalog rows to `piece` until the chunk is full. Returns the next position.
 fn catalog_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     let catalog = &store.catalog;
     match next {
@@ -259,7 +259,8 @@ fn catalog_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     }
 }
 
-/// Adds the other rows of sessions, and those of queries and tokens, to a piece while they fit, and returns the next row.
+/// Adds rows to `piece` until the chunk is full, and returns the next position. This function covers the remaining
+/// session rows, prepared queries and tokens.
 fn other_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     let Store { sessions, queries, tokens, .. } = store;
     match next {
@@ -323,7 +324,8 @@ fn other_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     }
 }
 
-/// Adds policies, roles, the state of replication and auth methods to a piece while they fit, and returns the next row.
+/// Adds ACL rows to `piece` until the chunk is full, and returns the next position. This function covers policies,
+/// roles, the replication state and auth methods.
 fn acl_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     let tokens = &store.tokens;
     match next {
@@ -372,7 +374,7 @@ fn acl_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     }
 }
 
-/// Adds key history to a piece while it fits, and returns the next row.
+/// Adds key history rows to `piece` until the chunk is full. Returns the next position.
 fn history_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     match next {
         Next::HistoryPrefixes(after) => {
@@ -385,13 +387,13 @@ fn history_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
         }
         Next::HistoryChanges(after) => {
             let rows = history::change_rows(store, after.as_ref());
-            piece.fill(rows, after, Next::HistoryChanges, Next::ExpiryClock)
+            piece.fill_with(rows, after, |(key, index)| (key.clone(), index), Next::HistoryChanges, Next::ExpiryClock)
         }
         other => unreachable!("{other:?} is not a row of key history"),
     }
 }
 
-/// Adds the expiry clock and the TTLs of keys to a piece while they fit, and returns the next row.
+/// Adds the expiry clock and key TTLs to `piece` until the chunk is full. Returns the next position.
 fn expiry_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     let Clock { time, changed } = store.kv.expiries.clock;
     match next {
@@ -406,14 +408,14 @@ fn expiry_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     }
 }
 
-/// A piece that is being filled.
+/// A chunk that is being filled.
 struct Piece {
     protocol: Protocol,
     bytes: Vec<u8>,
-    /// The maximum size of the payload in bytes, unless it has only one row.
+    /// The maximum size of the payload in bytes. A single row may exceed it.
     limit: usize,
     rows: u64,
-    /// Whether a row did not fit any more.
+    /// Whether a row did not fit.
     full: bool,
 }
 
@@ -429,8 +431,9 @@ impl Piece {
         self.rows += 1;
     }
 
-    /// Adds the rows of a table behind the key `after`, each with its own key, while they fit. Returns `then` if all did,
-    /// else `more` of the last key that did.
+    /// Adds `rows` until the chunk is full, and returns the next position. `after` is the key that precedes the rows.
+    /// If all rows fit, the next position is `then`. Otherwise `more` computes the position from the last key that was
+    /// added.
     fn fill<'a, K: Clone, B: Borrow<K>>(
         &mut self,
         rows: impl Iterator<Item = (B, Row<'a>)>,
@@ -438,11 +441,23 @@ impl Piece {
         more: impl FnOnce(Option<K>) -> Next,
         then: Next,
     ) -> Next {
+        self.fill_with(rows, after, |key: B| key.borrow().clone(), more, then)
+    }
+
+    /// Works like [`fill`](Self::fill), and converts the key of the last row with `to_owned`.
+    fn fill_with<'a, K: Clone, B>(
+        &mut self,
+        rows: impl Iterator<Item = (B, Row<'a>)>,
+        after: &Option<K>,
+        to_owned: impl FnOnce(B) -> K,
+        more: impl FnOnce(Option<K>) -> Next,
+        then: Next,
+    ) -> Next {
         let mut last = None;
         for (key, row) in rows {
             if self.rows > 0 && self.bytes.len() - HEADER_BYTES + row.len(self.protocol) > self.limit {
                 self.full = true;
-                return more(last.map(|key: B| key.borrow().clone()).or_else(|| after.clone()));
+                return more(last.map(to_owned).or_else(|| after.clone()));
             }
             self.push(&row);
             last = Some(key);
@@ -450,7 +465,7 @@ impl Piece {
         then
     }
 
-    /// Adds rows as [`fill`](Self::fill) does, whose keys are borrowed bytes.
+    /// Adds rows like [`fill`](Self::fill), for keys that are borrowed byte slices.
     fn fill_keys<'a>(
         &mut self,
         rows: impl Iterator<Item = (&'a [u8], Row<'a>)>,
@@ -462,7 +477,7 @@ impl Piece {
         self.fill(rows, &None, more, then)
     }
 
-    /// Adds a single row if it fits. Returns `then` if it did, else `again`.
+    /// Adds a single row if it fits. Returns `then` if the row was added, and `again` otherwise.
     fn fill_one(&mut self, row: Row<'_>, again: Next, then: Next) -> Next {
         self.fill([((), row)].into_iter(), &None, |_| again, then)
     }

@@ -1,16 +1,17 @@
-//! The header of a piece. The [module's page](super) has the table.
+//! The header of a chunk. The [parent module](super) describes its layout.
 
 use super::Damaged;
 use crate::protocol::Protocol;
 
-/// The size of a piece's header.
+/// The size of a chunk's header.
 pub const HEADER_BYTES: usize = 24;
 
-/// The maximum size of a piece's payload. A row is hardly larger than the command that created it, and a command fits
-/// into what [`wire`](crate::wire) decodes.
+/// The maximum size of a chunk's payload. A row is only slightly larger than the command that created it, and commands
+/// are bounded by the size limit of [`wire`](crate::wire).
 pub const MAX_PAYLOAD_BYTES: usize = (64 << 20) + (64 << 10);
 
-/// The version of the format in the base of the protocol. Later ones are those of the protocol itself.
+/// The format version of images that use the base protocol version. For later protocol versions, the format version
+/// equals the protocol version.
 const VERSION: u32 = 1;
 
 const MAGIC: [u8; 8] = *b"LICTORIM";
@@ -18,7 +19,7 @@ const MAGIC: [u8; 8] = *b"LICTORIM";
 /// The fields of a header.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Header {
-    /// The version of the protocol that was in force.
+    /// The protocol version that was active when the image was made.
     pub(super) protocol: Protocol,
     number: u32,
     payload_bytes: u32,
@@ -26,7 +27,7 @@ pub(super) struct Header {
 }
 
 impl Header {
-    /// Fills in the header of `piece`, which must have its payload already, and returns its checksum.
+    /// Fills in the header of `piece`, which must already contain its payload, and returns the checksum.
     ///
     /// # Panics
     /// Panics if the payload is longer than 4 GiB.
@@ -42,8 +43,8 @@ impl Header {
         checksum
     }
 
-    /// Reads the header of the piece that should have this number. Returns `None` if `bytes` is the beginning of a
-    /// header.
+    /// Parses a chunk's header. `number` is the expected chunk number. Returns `None` if `bytes` holds only the
+    /// beginning of a header.
     pub(super) fn read(bytes: &[u8], number: u32) -> Result<Option<Self>, Damaged> {
         let letters = &bytes[..bytes.len().min(MAGIC.len())];
         if !MAGIC.starts_with(letters) {
@@ -60,12 +61,12 @@ impl Header {
         Ok(Some(header))
     }
 
-    /// Returns the size of the piece with its header.
+    /// Returns the size of the chunk, including its header.
     pub(super) const fn piece_bytes(self) -> usize {
         HEADER_BYTES + self.payload_bytes as usize
     }
 
-    /// Checks a complete piece, which should have this number. Returns its payload and checksum.
+    /// Verifies the checksum and number of a complete chunk, and returns its payload and checksum.
     pub(super) fn open(self, piece: &[u8], number: u32) -> Result<(&[u8], u32), Damaged> {
         let (header, payload) = piece.split_at(HEADER_BYTES);
         if checksum(header, payload) != self.checksum {

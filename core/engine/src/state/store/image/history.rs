@@ -1,18 +1,15 @@
-//! The rows of key history in an image.
+//! Encodes and loads the key history rows of an image.
 
 use std::ops::Bound;
-use std::sync::Arc;
-
-use bytes::Bytes;
 
 use super::row::Row;
-use crate::api::kv::{Entry, Key};
+use crate::api::kv::Key;
 use crate::id::Index;
 use crate::state::store::Store;
 use crate::state::store::history::{Change, KeyLog, Tracked};
-use crate::state::store::rows::Fields;
+use crate::state::store::rows::OwnedRow;
 
-/// Returns the rows of the prefixes that follow `after`, each with its prefix.
+/// Returns one row for each tracked prefix, starting after the prefix `after`. Each row is paired with its prefix.
 pub(super) fn prefix_rows<'a>(store: &'a Store, after: Option<&'a Key>) -> impl Iterator<Item = (&'a Key, Row<'a>)> {
     let prefixes = store.history.prefixes().iter().filter(move |tracked| after < Some(&tracked.prefix));
     prefixes.map(|tracked| {
@@ -21,23 +18,24 @@ pub(super) fn prefix_rows<'a>(store: &'a Store, after: Option<&'a Key>) -> impl 
     })
 }
 
-/// Returns the rows of the bases of the logs that follow `after`, each with its key.
+/// Returns the base row of each key log, starting after the key `after`. Each row is paired with the log's key.
 pub(super) fn base_rows<'a>(store: &'a Store, after: Option<&'a Key>) -> impl Iterator<Item = (&'a Key, Row<'a>)> {
     logs_from(store, after.map_or(Bound::Unbounded, |key| Bound::Excluded(&key[..]))).filter_map(|log| {
         Some((&log.key, Row::HistoryBase { key: &log.key, event: log.base?, is_purged: log.is_purged }))
     })
 }
 
-/// Returns the rows of the changes that follow `after`, each with its key and index.
+/// Returns one row for each change, starting after the change `after`. Each row is paired with the change's key and
+/// index.
 pub(super) fn change_rows<'a>(
     store: &'a Store,
     after: Option<&'a (Key, Index)>,
-) -> impl Iterator<Item = ((Key, Index), Row<'a>)> {
+) -> impl Iterator<Item = ((&'a Key, Index), Row<'a>)> {
     logs_from(store, after.map_or(Bound::Unbounded, |(key, _)| Bound::Included(&key[..]))).flat_map(move |log| {
         let written = after.filter(|(key, _)| *key == log.key).map_or(Index(0), |(_, index)| *index);
         log.changes_after(written).map(move |Change { event, previous }| {
-            let previous = previous.as_deref().map(Fields::of);
-            ((log.key.clone(), event.index), Row::HistoryChange { key: &log.key, event: *event, previous })
+            let previous = previous.as_ref().map(|previous| *previous.row());
+            ((&log.key, event.index), Row::HistoryChange { key: &log.key, event: *event, previous })
         })
     })
 }
@@ -46,7 +44,7 @@ fn logs_from<'a>(store: &'a Store, start: Bound<&'a [u8]>) -> impl Iterator<Item
     store.history.prefixes().iter().flat_map(move |tracked| tracked.logs_from(start))
 }
 
-/// Adds a row of key history to a store, if the row is consistent with the rest.
+/// Adds a key history row to a store. Fails if the row is inconsistent with the loaded data.
 pub(super) fn load(store: &mut Store, row: Row<'_>) -> Result<(), &'static str> {
     let visible = store.visible_index();
     match row {
@@ -65,9 +63,7 @@ pub(super) fn load(store: &mut Store, row: Row<'_>) -> Result<(), &'static str> 
             Ok(())
         }
         Row::HistoryChange { key, event, previous } => {
-            let entry =
-                |fields: Fields<'_>| Entry { value: Bytes::copy_from_slice(fields.value), ..fields.without_value() };
-            store.history.for_row(key)?.load_change(key, Change { event, previous: previous.map(entry).map(Arc::new) })
+            store.history.for_row(key)?.load_change(key, Change { event, previous: previous.map(OwnedRow::copy_of) })
         }
         other => unreachable!("{:?} is not a row kind of key history", other.kind()),
     }

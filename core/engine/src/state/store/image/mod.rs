@@ -1,57 +1,59 @@
-//! The encoding of a whole store: for snapshots on disk, for other servers, and for archives of operators.
+//! The binary encoding of a whole store, called an image. Images are used for snapshots on disk, snapshots sent to
+//! other servers, and operators' archives.
 //!
-//! An image is a sequence of *rows*, split into *pieces* that each have their own checksum. The [`Encoder`] holds a
-//! clone of the store, which costs nothing, and a cursor; the [`Decoder`] adds each row to its store as it comes.
-//! Neither ever holds the data a second time.
+//! An image is a sequence of *rows*. The sequence is split into chunks (*pieces* in the code), and each chunk has a
+//! checksum. The [`Encoder`] holds a cheap clone of the store and a cursor. The [`Decoder`] adds each row to its store
+//! as the row arrives. Neither holds a second copy of the data.
 //!
-//! The same store, metadata and piece size give the same bytes on every server.
+//! The same store, metadata and chunk size produce the same bytes on every server.
 //!
-//! # Pieces
+//! # Chunks
 //!
-//! All numbers are little endian, all checksums CRC-32C. A piece is a header and a payload:
+//! All numbers are little-endian, and all checksums are CRC-32C. A chunk consists of a header and a payload:
 //!
-//! | header | |
+//! | header bytes | contents |
 //! |---|---|
-//! | 0–7 | the letters `LICTORIM` |
-//! | 8–11 | version of the format: 1, or that of the [protocol](crate::protocol) from 8 on |
-//! | 12–15 | the piece's number, from 0 |
-//! | 16–19 | length of the payload |
-//! | 20–23 | checksum of bytes 0–19 and of the payload |
+//! | 0–7 | the magic string `LICTORIM` |
+//! | 8–11 | the format version: 1, or the [protocol](crate::protocol) version from 8 on |
+//! | 12–15 | the chunk number, starting at 0 |
+//! | 16–19 | the length of the payload |
+//! | 20–23 | the checksum of bytes 0–19 and the payload |
 //!
-//! The first piece holds one row of each kind up to `Restoring`, the last one holds `End` alone. Between them come all
-//! other rows, in pieces of about the size that the writer was given; a larger row makes a piece of its own.
+//! The first chunk holds one row of each kind up to `Restoring`, and the last chunk holds only `End`. All other rows
+//! are in the chunks between them, which have approximately the configured size. A row that exceeds this size gets a
+//! separate chunk.
 //!
 //! # Rows
 //!
-//! A row is the number of its kind, in one byte, and its fields. Rows come in the order of their kinds, and of their
-//! keys within a kind. Each of the first kinds comes exactly once, but `Restoring` only during a restoration.
-//! `Catalog`, `Sessions`, `Queries` and `Tokens` come once each, and only if their table was ever changed; the rows of
-//! the table follow them. `Sessions` comes only behind `Catalog`.
+//! A row consists of a one-byte kind number followed by its fields. Rows are sorted by kind, and by key within a kind.
+//! Each kind in the first chunk occurs exactly once, except that `Restoring` occurs only during a restore. The
+//! `Catalog`, `Sessions`, `Queries` and `Tokens` rows each precede the other rows of their table. Each of these four
+//! occurs once, provided that its table was ever changed. `Sessions` occurs only after `Catalog`.
 //!
-//! | kind | | fields |
+//! | kind | name | fields |
 //! |---|---|---|
-//! | 0 | `Meta` | metadata that the writer of the image adds |
-//! | 1 | `State` | applied index, shift, index and ID of the last restoration |
+//! | 0 | `Meta` | metadata supplied by the image's writer |
+//! | 1 | `State` | applied index, shift, index and ID of the last restore |
 //! | 2 | `Autopilot` | settings, create and modify index |
-//! | 3 | `Kv` | index of the last change of any key, floor of the tombstones |
-//! | 4 | `Restoring` | ID of the restoration in progress, log index of its last step |
-//! | 5 | `Session` | ID, create index, name, node, checks, lock delay, behavior, TTL as text and in nanoseconds (from protocol 9 on: lists of checks) |
+//! | 3 | `Kv` | index of the last change to any key, tombstone floor |
+//! | 4 | `Restoring` | ID of the restore in progress, log index of its last step |
+//! | 5 | `Session` | ID, create index, name, node, checks, lock delay, behavior, TTL as text and in nanoseconds (from protocol 9 on: check lists) |
 //! | 6 | `Entry` | create, modify and lock index, flags, session, key, value |
 //! | 7 | `Tombstone` | index of the deletion, key |
-//! | 8 | `Staged` | number of a staged piece, its bytes |
-//! | 9 | `Catalog` | index of the last change of the catalog, floor of its modify indexes |
+//! | 8 | `Staged` | number and bytes of a staged chunk |
+//! | 9 | `Catalog` | index of the last change to the catalog, floor of its modify indexes |
 //! | 10 | `Node` | create and modify index, name, ID, address, tagged addresses, metadata |
-//! | 11 | `Service` | create and modify index, node, ID, name, address, port, override, tags, metadata |
-//! | 12 | `Check` | create and modify index, node, ID, name, status, notes, output, service's ID and name (from protocol 9 on: type, no tags) |
-//! | 13 | `Coordinate` | node, the numbers of its coordinate |
-//! | 14 | `ModifyIndex` | index of the last change of a topic of the catalog, the topic's number and name |
+//! | 11 | `Service` | create and modify index, node, ID, name, address, port, tag override, tags, metadata |
+//! | 12 | `Check` | create and modify index, node, ID, name, status, notes, output, service ID and name (from protocol 9 on: type, empty tag list) |
+//! | 13 | `Coordinate` | node, components of its coordinate |
+//! | 14 | `ModifyIndex` | index of the last change to a catalog topic, the topic's number and name |
 //! | 15 | `Sessions` | index at which any session was last created or destroyed |
-//! | 16 | `NodeSessions` | index at which a session of a node was last created or destroyed, the node's name in lower case |
-//! | 17 | `LockDelay` | index since when a key cannot be locked, for how long, key |
+//! | 16 | `NodeSessions` | index at which a session of a node was last created or destroyed, lowercase node name |
+//! | 17 | `LockDelay` | start index and length of a lock delay, key |
 //! | 18 | `Queries` | index at which any prepared query last changed |
-//! | 19 | `Query` | ID, create and modify index, name, session, token, template's type and expression, service, failover, passing, near, tags (from protocol 8 on: metadata of nodes and of services, ignored checks), TTL; from protocol 9 on, template and service end with a flag each |
-//! | 20 | `Tokens` | index at which any token last changed, floor of their tombstones |
-//! | 21 | `Token` | create and modify index, whether it is a management token, ID, name, rules (from protocol 9 on: their version, details) |
+//! | 19 | `Query` | ID, create and modify index, name, session, token, template type and expression, service, failover, passing, near, tags (from protocol 8 on: node and service metadata, ignored checks), TTL; from protocol 9 on, the template and the service each end with a flag |
+//! | 20 | `Tokens` | index at which any token last changed, tombstone floor |
+//! | 21 | `Token` | create and modify index, whether it is a management token, ID, name, rules (from protocol 9 on: rule syntax version, details) |
 //! | 22 | `TokenTombstone` | index at which a token was destroyed, its ID |
 //! | 23 | `CheckDefinition` | node and ID of a check, its definition |
 //! | 24 | `ServiceDetails` | node and ID of a service, its weights and tagged addresses |
@@ -63,20 +65,20 @@
 //! | 30 | `Auth` | from protocol 10 on: index at which any auth method or binding rule last changed |
 //! | 31 | `AuthMethod` | name, type, display name, description, lifetime and locality of tokens, configuration, create and modify index |
 //! | 32 | `BindingRule` | ID, description, auth method, selector, bind type, bind name, template variable, create and modify index |
-//! | 33 | `HistoryPrefix` | from protocol 10 on: prefix with key history, its bounds, its oldest index, the gaps that restores have left |
+//! | 33 | `HistoryPrefix` | from protocol 10 on: prefix with key history, its retention limits, its oldest index, the gaps left by restores |
 //! | 34 | `HistoryBase` | key; index, time and accessor of its last discarded change or purge; whether that was a purge |
 //! | 35 | `HistoryChange` | key; index, time and accessor of a change; the entry that the change replaced |
 //! | 38 | `ExpiryClock` | from protocol 10 on, if a key ever had a TTL: time of the expiry clock, index of its last reading |
 //! | 39 | `Expiry` | deadline on the expiry clock, TTL, wall-clock time for display, key |
-//! | 255 | `End` | number of pieces and rows before, checksum of the checksums of those pieces |
+//! | 255 | `End` | number of preceding chunks and rows, checksum of those chunks' checksums |
 //!
-//! New kinds get the next numbers. New fields and kinds belong to a version of the [protocol](crate::protocol), and an image has them only if that
-//! was in force: a program that does not know the version rejects the image.
+//! New kinds get the next free numbers. Each new field or kind belongs to a [protocol](crate::protocol) version, and
+//! appears in an image only if that version was active. A release that does not support the version rejects the image.
 //!
 //! # Validation
 //!
-//! Checksums detect damage; numbers, order and totals detect what was truncated, lost, doubled or swapped. And rows
-//! must be consistent as those of a store are: the decoder rejects what cannot be the state of a store, even if all
+//! Checksums detect corruption. Chunk numbers, row order and totals detect truncated, lost, duplicated or swapped data.
+//! The rows must also satisfy the store's invariants, so the decoder rejects an inconsistent image even if all
 //! checksums match.
 
 mod codec;
@@ -92,78 +94,78 @@ pub use frame::{HEADER_BYTES, MAX_PAYLOAD_BYTES};
 
 use crate::protocol::Protocol;
 
-/// The reason why bytes are no image of a store.
+/// The reason why bytes are not a valid store image.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Damaged {
     /// The magic bytes are missing.
     #[error("the data is not a Lictor snapshot: the header is missing")]
     NotAnImage,
-    /// This program does not know the version of the format.
+    /// This release does not support the format version.
     #[error("the snapshot has unknown format version {0}: use the version of Lictor that wrote it, or a later one")]
     Version(u32),
-    /// The image is of a newer version of the protocol than the one that is in force here.
+    /// The image requires a protocol version that is newer than the active version.
     #[error(
         "the snapshot requires protocol version {0}, which becomes active only after all servers have been upgraded: \
          `lictor members -versions` shows their versions"
     )]
     NotInForce(Protocol),
-    /// This program does not know the kind of a row.
+    /// This release does not know the kind of a row.
     #[error(
         "chunk {piece} of the snapshot has a row of unknown kind {kind}: use the version of Lictor that wrote it, or a \
          later one"
     )]
     UnknownRow {
-        /// The piece's number, from 0.
+        /// The chunk number, starting at 0.
         piece: u32,
-        /// The number of the kind.
+        /// The row's kind number.
         kind: u8,
     },
-    /// The bytes end before the last piece does.
+    /// The data ends before the last chunk is complete.
     #[error("the snapshot is truncated: chunk {piece} is incomplete; use another copy")]
     CutShort {
-        /// The number of the incomplete piece, from 0.
+        /// The number of the incomplete chunk, starting at 0.
         piece: u32,
     },
-    /// Bytes follow the last piece.
+    /// There is data after the last chunk.
     #[error("the snapshot is damaged: there is data after its end; use another copy")]
     Trailing,
-    /// A header is invalid.
+    /// A chunk's header is invalid.
     #[error("the snapshot is damaged: chunk {piece} has an invalid header; use another copy")]
     Header {
-        /// The piece's number, from 0.
+        /// The chunk number, starting at 0.
         piece: u32,
     },
-    /// A checksum does not match.
+    /// A chunk's checksum does not match.
     #[error("the snapshot is damaged: the checksum of chunk {piece} does not match; use another copy")]
     Checksum {
-        /// The piece's number, from 0.
+        /// The chunk number, starting at 0.
         piece: u32,
     },
-    /// A piece is out of order.
+    /// A chunk is out of order.
     #[error("the snapshot is damaged: found chunk {found} instead of chunk {expected}; use another copy")]
     Order {
-        /// The expected number, from 0.
+        /// The expected chunk number, starting at 0.
         expected: u32,
-        /// The number that came.
+        /// The chunk number that was found.
         found: u32,
     },
-    /// A piece is longer than any may be.
+    /// A chunk exceeds the maximum size.
     #[error("the snapshot is damaged: chunk {piece} declares {bytes} bytes, which exceeds the limit; use another copy")]
     TooLong {
-        /// The piece's number, from 0.
+        /// The chunk number, starting at 0.
         piece: u32,
-        /// The size in its header, in bytes.
+        /// The size declared in the chunk's header, in bytes.
         bytes: u32,
     },
-    /// There are more pieces than can be counted.
+    /// The number of chunks overflows the counter.
     #[error("the snapshot has too many chunks; use another copy")]
     TooMany,
-    /// A row is malformed, or does not fit the rows before it.
+    /// A row is malformed, or is inconsistent with the preceding rows.
     #[error("chunk {piece} of the snapshot has a valid checksum but invalid contents: {reason}; use another copy")]
     Row {
-        /// The piece's number, from 0.
+        /// The chunk number, starting at 0.
         piece: u32,
-        /// The reason.
+        /// A description of the problem.
         reason: &'static str,
     },
 }
@@ -200,8 +202,8 @@ mod tests {
         assert_eq!(apply(store, Command::CreateSession(Box::new(session))), Ok(Response::SessionCreated(id)));
     }
 
-    /// A store with a node, on which these sessions live.
-    fn inhabited(sessions: &[SessionId]) -> Store {
+    /// Returns a store with one node that has these sessions.
+    fn store_with_sessions(sessions: &[SessionId]) -> Store {
         let mut store = Store::default();
         store.note_applied(Index(1));
         let node = Node { name: "n".to_owned(), address: "x".to_owned(), ..Node::default() };
@@ -211,9 +213,9 @@ mod tests {
         store
     }
 
-    /// One with a key that `A` holds, one that `B` holds, and one that another has held.
+    /// Returns a store with one key locked by `A`, one key locked by `B`, and one key under a lock delay.
     fn locked() -> Store {
-        let mut store = inhabited(&[B, A, GONE]);
+        let mut store = store_with_sessions(&[B, A, GONE]);
         for (key, session) in [("one", A), ("other", B), ("delayed", GONE)] {
             assert_eq!(lock(&mut store, key, session), Ok(Response::Done(true)));
         }
@@ -234,9 +236,9 @@ mod tests {
     }
 
     #[test]
-    fn restoration_replaces_sessions() {
+    fn restore_replaces_sessions() {
         let own = SessionId(Uuid::from_u128(0xc));
-        let mut store = inhabited(&[own]);
+        let mut store = store_with_sessions(&[own]);
         assert_eq!(lock(&mut store, "one", own), Ok(Response::Done(true)));
         let pieces: Vec<Bytes> = Encoder::new(Bytes::new(), locked(), 60).collect();
         let id = Uuid::from_u128(1);

@@ -1,4 +1,4 @@
-//! The rows of an image. The [module's page](super) has the table.
+//! The rows of an image. The [parent module](super) lists their fields.
 
 use std::borrow::Cow;
 
@@ -21,10 +21,10 @@ use crate::state::store::history::{Event, Gap};
 use crate::state::store::rows::Fields;
 use crate::time::Duration;
 
-/// Defines all rows: the number of each kind, and its fields in the order of their encoding.
+/// Defines `Row` and `Kind`. For each kind of row, the macro takes a number and the fields in encoding order.
 macro_rules! rows {
     ($($number:literal $kind:ident { $($field:ident: $type:ty),+ })+) => {
-        /// A row. Its content is borrowed from the store, or read from a piece.
+        /// A row of an image. Its content is either borrowed from the store or decoded from a chunk.
         #[derive(Clone, Debug, PartialEq)]
         pub(super) enum Row<'a> {
             $($kind { $($field: $type),+ },)+
@@ -61,7 +61,7 @@ macro_rules! rows {
     };
 }
 
-// The numbers are on disks: new kinds come at the end, before `End`.
+// These numbers are part of the on-disk format. Add new kinds at the end, before `End`.
 rows! {
     0 Meta { meta: &'a [u8] }
     1 State { applied: Index, shift: u64, restored_at: Index, restored: Option<Uuid> }
@@ -118,7 +118,7 @@ impl<'a> Row<'a> {
         self.encode_fields(&mut Appended(protocol, out));
     }
 
-    /// Reads the row at the beginning of `bytes`, and advances them behind it.
+    /// Decodes the row at the beginning of `bytes`, and advances `bytes` past it.
     pub(super) fn decode(protocol: Protocol, bytes: &mut &'a [u8]) -> Result<Self, BadRow> {
         let mut input = Input { protocol, rest: bytes };
         let kind = u8::decode(&mut input)?;

@@ -1,3 +1,5 @@
+//! Tests that rows round-trip, and that their encoding matches the format samples.
+
 use std::collections::BTreeMap;
 
 use super::*;
@@ -144,7 +146,7 @@ fn query_and_token_rows() -> Vec<Row<'static>> {
 }
 
 #[test]
-fn every_row_round_trips_in_its_size() {
+fn every_row_round_trips_with_its_predicted_size() {
     for row in kv_rows().into_iter().chain(catalog_rows()).chain(query_and_token_rows()) {
         let mut bytes = Vec::new();
         row.encode(V7, &mut bytes);
@@ -172,7 +174,7 @@ fn non_canonical_fields_are_malformed() {
 }
 
 #[test]
-fn rows_are_those_of_version_1() {
+fn rows_match_the_version_1_samples() {
     let rows = || kv_rows().into_iter().chain(catalog_rows()).chain(query_and_token_rows());
     let mut encoded: Vec<(String, Vec<u8>)> = (0..)
         .zip(rows())

@@ -1,8 +1,8 @@
-//! Tests of output on the direct stream.
+//! Tests of how the coordinator collects output from the direct stream.
 
 use super::*;
 
-/// Returns a world with a node that writes two pieces into the store, and the others on the direct stream.
+/// Returns a world with one node that sends some chunks through the store and others over the direct stream.
 fn collecting() -> World {
     let mut world = World::new("yes", Options::default());
     world.members = vec!["a"];
@@ -81,17 +81,18 @@ fn slow_user_pauses_the_collection() {
 }
 
 #[test]
-fn collecting_errors_are_waited_out_or_end_the_collection() {
+fn collect_errors_are_retried_or_end_the_collection() {
     for is_transient in [true, false] {
         let mut world = World::new("yes", Options::default()).plain("a", 40_000, 0);
         (world.members, world.counted, world.collects) = (vec!["a"], 1, true);
         world.run_until(Instant::from_millis(205));
         world.failing = Some(("Collect", is_transient));
-        let (id, _) = world.asking.take().unwrap();
+        let (id, _) = world.pending_collect.take().unwrap();
         let error = RequestError { text: "it is broken".to_owned(), is_transient };
         world.coordinator.handle_answer(world.now, id, Err(error));
         world.run_until(Instant::from_millis(30_000));
-        // A node that acknowledged it and was silent for 4 s has been given up, but not while it could not be heard.
+        // A node that has acknowledged the job times out after 4 s. The timeout is suspended while collection is being
+        // retried.
         let ended = ms(world.ended);
         assert_eq!(ended, if is_transient { 205 + 15_000 + 4000 } else { 210 + 4000 }, "{:?}", world.events);
         assert!(!world.collects, "the agent was not told");

@@ -1,4 +1,4 @@
-//! Tests of jobs by service, and of those without a matching node.
+//! Tests of jobs that select nodes by service, and of jobs that match no node.
 
 use super::*;
 
@@ -16,7 +16,7 @@ fn services_are_looked_up_in_the_catalog() {
     );
 }
 
-/// The token may not read the services of `b`, which runs one that matches, and begins late.
+/// The token may not read the matching service on node `b`, and that node acknowledges the job late.
 #[test]
 fn list_by_service_is_uncertain_under_access_control() {
     let late = [(900, Action::Acknowledge), (950, Action::Exit(3))];
@@ -33,11 +33,11 @@ fn list_by_service_is_uncertain_under_access_control() {
 }
 
 #[test]
-fn silent_node_is_missed_among_many_by_service() {
+fn unresponsive_node_is_reported_in_a_large_service_selection() {
     let mut world = World::new("uptime", by_service("^web(|-a|-n599)$")).plain("a", 50, 0);
     world.members.extend((0..600).map(|number| &*format!("n{number}").leak()));
     world.counted = world.members.len();
-    world.take_part = BTreeMap::from([("a", true), ("n599", true)]);
+    world.exec_tags = BTreeMap::from([("a", true), ("n599", true)]);
     let world = world.run();
     assert_eq!(world.summary().silent, ["n599"]);
     assert_eq!(world.coordinator.outcome(), Some(Outcome::Unsuccessful));
@@ -47,7 +47,7 @@ fn silent_node_is_missed_among_many_by_service() {
 fn failed_lookup_of_services_keeps_the_nodes_that_were_found() {
     let failing = |options| {
         let mut world = World::new("uptime", options).plain("b", 50, 0);
-        world.take_part = BTreeMap::from([("a", true), ("b", true)]);
+        world.exec_tags = BTreeMap::from([("a", true), ("b", true)]);
         world.failing = Some(("Node { name: \"b\"", true));
         world.run()
     };
@@ -68,7 +68,7 @@ fn rollout_without_matching_nodes_fails() {
     };
     let named = rollout(Options { node: "nosuch".into(), ..Options::default() });
     let mut disabled = rollout(Options::default());
-    disabled.take_part = BTreeMap::from([("a", false), ("b", false)]);
+    disabled.exec_tags = BTreeMap::from([("a", false), ("b", false)]);
     for (world, problem, needed) in [
         (named, "matches the filters", "node:read"),
         (disabled, "was found", "node:read"),

@@ -1,4 +1,5 @@
-//! Warnings about clients' registrations. Each warning is logged only once, because clients repeat their registrations.
+//! Logs warnings about questionable service and check registrations. Each warning is logged only once, because clients
+//! repeat their registrations.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -9,7 +10,7 @@ use tracing::warn;
 /// The maximum number of distinct warnings that are logged.
 const LOGGED: usize = 256;
 
-/// The maximum number of bytes of a warning that are logged and remembered.
+/// The maximum length of a warning in bytes. Longer warnings are truncated before they are logged and remembered.
 const REMARK_BYTES: usize = 512;
 
 /// The warnings that have been logged.
@@ -31,7 +32,7 @@ impl Remarks {
 
     fn is_new(&self, remark: &str) -> bool {
         let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // Ignore the leading name, which differs from service to service.
+        // Ignore the leading service name, so that the same warning for different services is logged once.
         let what = remark.split_once("': ").map_or(remark, |(_, what)| what);
         logged.len() < LOGGED && logged.insert(truncate(what, REMARK_BYTES).into_owned())
     }
@@ -42,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn remarks_are_new_once_and_limited() {
+    fn warnings_are_deduplicated_and_limited() {
         let remarks = Remarks::default();
         assert!(remarks.is_new("'a': unknown key x of the service"));
         assert!(!remarks.is_new("'b': unknown key x of the service"));

@@ -1,4 +1,4 @@
-//! Transactions and prepared queries, as an agent takes them.
+//! Tests of how an agent handles transactions and prepared queries.
 
 use bytes::Bytes;
 
@@ -31,7 +31,7 @@ fn outcome(reply: Reply) -> Outcome {
     }
 }
 
-/// A node with an instance of `web` and a session on it.
+/// Registers a node with an instance of `web`, and creates a session on that node.
 fn with_session(lone: &mut Lone, lock_delay: Duration) -> SessionId {
     let node = Node { name: "n1".to_owned(), address: "10.0.0.1".to_owned(), ..Node::default() };
     let service = Some(Service { name: "web".to_owned(), ..Service::default() });
@@ -46,13 +46,13 @@ fn with_session(lone: &mut Lone, lock_delay: Duration) -> SessionId {
 }
 
 #[test]
-fn a_transaction_that_only_reads_never_enters_the_log() {
+fn read_only_transaction_never_enters_the_log() {
     let mut lone = Lone::new();
     let written = outcome(ask(&mut lone, txn(vec![op(Verb::Set, "a"), op(Verb::Set, "b")])));
     assert_eq!((written.results.len(), written.faults, written.read), (2, vec![], None));
     let before = lone.agent.store().index();
     for consistency in [Consistency::Default, Consistency::Consistent, Consistency::Stale] {
-        // It does not wait, whatever index it knows.
+        // A transaction never blocks, regardless of the index in the request.
         let read = ReadOptions { consistency, index: Index(1 << 40), wait: None };
         let request = txn::Request { read, ..txn(vec![op(Verb::GetTree, "a"), op(Verb::Get, "b")]) };
         let found = outcome(ask(&mut lone, request.clone()));
@@ -68,7 +68,20 @@ fn a_transaction_that_only_reads_never_enters_the_log() {
 }
 
 #[test]
-fn transactions_have_limits_whether_they_read_or_write() {
+fn view_leaves_reads_beyond_a_limit_to_the_agent() {
+    let mut lone = Lone::new();
+    let read = ReadOptions::default;
+    let page = |limit| kv::Request::Page { page: Box::new(kv::PageRequest::entries("a/".into(), limit)), read: read() };
+    assert!(lone.agent.view().answer(lone.now, &Call::new(page(1))).is_some());
+    let long = kv::Request::Get { key: Bytes::from(vec![b'k'; (64 << 10) + 1]), read: read() };
+    for request in [page(0), page(kv::MAX_PAGE_KEYS + 1), long] {
+        assert_eq!(lone.agent.view().answer(lone.now, &Call::new(request.clone())), None);
+        assert!(matches!(ask(&mut lone, request), Err(Error::BadDefinition(_) | Error::KeyTooLarge { .. })));
+    }
+}
+
+#[test]
+fn limits_apply_to_read_and_write_transactions() {
     let mut lone = Lone::new();
     let many = |verb: Verb, count| txn(vec![op(verb, "a"); count]);
     for verb in [Verb::Get, Verb::Set] {
@@ -89,7 +102,7 @@ fn transactions_have_limits_whether_they_read_or_write() {
 }
 
 #[test]
-fn a_lock_delay_fails_a_transaction_until_it_is_over() {
+fn lock_delay_fails_a_transaction_until_it_expires() {
     let mut lone = Lone::new();
     let lock = |session: SessionId| {
         txn(vec![op(Verb::Set, "a"), KvOp { session: session.to_string(), ..op(Verb::Lock, "k") }])
@@ -128,7 +141,7 @@ fn get(id: &str, index: Index) -> prepared::Request {
 }
 
 #[test]
-fn a_prepared_query_is_kept_asked_and_gone_with_its_session() {
+fn prepared_query_is_stored_executed_and_deleted_with_its_session() {
     let mut lone = Lone::new();
     let session = with_session(&mut lone, Duration::ZERO).to_string();
     let Ok(Response::QueryCreated(id)) = ask(&mut lone, query("q", &session)) else { panic!("it is kept") };
@@ -164,7 +177,7 @@ fn a_prepared_query_is_kept_asked_and_gone_with_its_session() {
 }
 
 #[test]
-fn invalid_query_gets_the_error_of_consul() {
+fn invalid_query_returns_consuls_error() {
     let mut lone = Lone::new();
     let mut says = |request: prepared::Request| ask(&mut lone, request).unwrap_err().to_string();
     let malformed = "failed prepared query lookup: index error: UUID must be 36 characters";

@@ -1,4 +1,4 @@
-//! The part of raft's owner that concerns snapshots: takes them, sends them in pieces and receives them.
+//! The application's side of snapshots in the test cluster: taking snapshots, and sending and receiving them in chunks.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +8,12 @@ use lictor_raft::{Piece, Position, Raft, SnapshotRequest};
 
 use super::disk::{Disk, Snapshot};
 
-/// The number of pieces of a snapshot.
+/// The number of chunks that a snapshot is split into.
 const PIECES: usize = 4;
-/// The most pieces in flight.
+/// The maximum number of chunks in flight.
 const WINDOW: u32 = 2;
 
-/// Snapshot transfers from and to a node.
+/// A node's outgoing and incoming snapshot transfers.
 #[derive(Default)]
 pub(crate) struct Transfers {
     sending: BTreeMap<PeerId, Vec<Bytes>>,
@@ -23,7 +23,7 @@ pub(crate) struct Transfers {
 struct Receiving {
     what: (PeerId, Term, u64),
     pieces: Vec<Bytes>,
-    /// Pieces that arrived before the one that is missing.
+    /// The chunks that arrived out of order. They wait here until the missing earlier chunks arrive.
     early: BTreeMap<u32, Piece>,
 }
 
@@ -32,8 +32,7 @@ pub(crate) fn take_snapshot(raft: &Raft, applied: &[Position]) -> Snapshot {
 }
 
 impl Transfers {
-    /// Stores the pieces that arrived. Returns lines for the script, and the snapshot that replaced the log, if one
-    /// did.
+    /// Stores the received chunks. Returns the lines for the script's output, and the snapshot if one was installed.
     pub(crate) fn receive(&mut self, raft: &mut Raft, disk: &mut Disk) -> (Vec<String>, Option<Snapshot>) {
         let (mut lines, mut installed) = (Vec::new(), None);
         for (leader, piece) in raft.take_pieces() {
@@ -47,7 +46,7 @@ impl Transfers {
             if is_last {
                 let whole = self.receiving.take().unwrap().pieces.concat();
                 let snapshot: Snapshot = lictor_base::codec::decode(&whole).unwrap();
-                // It must be durable before it is installed.
+                // The snapshot must be durable before it is installed.
                 disk.snapshot = Some(snapshot.clone());
                 let done = raft.install(&snapshot.meta);
                 let verb = if done { "installs" } else { "ignores" };
@@ -62,7 +61,8 @@ impl Transfers {
         self.receiving.as_ref().map_or(0, |receiving| u32::try_from(receiving.pieces.len()).unwrap())
     }
 
-    /// Stores a piece, and those behind it that arrived before. Returns whether the last one is among them.
+    /// Stores a chunk, along with any buffered chunks that directly follow it. Returns whether the snapshot is
+    /// complete.
     fn take(&mut self, piece: Piece) -> bool {
         let Some(receiving) = &mut self.receiving else { return false };
         receiving.early.insert(piece.number, piece);
@@ -75,7 +75,7 @@ impl Transfers {
         is_last
     }
 
-    /// Sends the pieces that raft asks for.
+    /// Sends the chunks that raft requests.
     pub(crate) fn send(&mut self, raft: &mut Raft, applied: &[Position]) {
         while let Some(due) = raft.poll_snapshot(WINDOW) {
             match due {

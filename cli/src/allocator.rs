@@ -1,0 +1,58 @@
+//! The global allocator, mimalloc. Every request allocates and frees memory, and mimalloc halves the cost of that.
+
+#![expect(unsafe_code, reason = "an allocator has no safe interface")]
+
+use std::alloc::{GlobalAlloc, Layout};
+
+use libmimalloc_sys::{mi_collect, mi_malloc, mi_realloc};
+use mimalloc::MiMalloc;
+
+/// The alignment that mimalloc gives to every block.
+const NATURAL_ALIGNMENT: usize = align_of::<usize>();
+
+/// mimalloc with a fast path for ordinary alignments.
+///
+/// [`MiMalloc`] always calls mimalloc's functions for aligned blocks, which take about twice as many instructions.
+pub(crate) struct Allocator;
+
+// SAFETY: every block comes from mimalloc, which can free or resize a block regardless of which of its functions
+// allocated it. The functions that take no alignment are used only if the natural alignment is sufficient.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the caller upholds the contract of `alloc`.
+        unsafe {
+            if layout.align() <= NATURAL_ALIGNMENT { mi_malloc(layout.size()).cast() } else { MiMalloc.alloc(layout) }
+        }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the caller upholds the contract of `alloc_zeroed`.
+        unsafe { MiMalloc.alloc_zeroed(layout) }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        // SAFETY: the caller passes a block of this allocator.
+        unsafe { MiMalloc.dealloc(block, layout) }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // SAFETY: the caller passes a block of this allocator.
+        unsafe {
+            if layout.align() <= NATURAL_ALIGNMENT {
+                mi_realloc(block.cast(), size).cast()
+            } else {
+                MiMalloc.realloc(block, layout, size)
+            }
+        }
+    }
+}
+
+/// Makes mimalloc return unused memory to the operating system.
+pub(crate) fn release_memory() {
+    // SAFETY: the function takes no pointer, and any thread may call it at any time.
+    unsafe { mi_collect(false) }
+}

@@ -1,0 +1,235 @@
+//! Holds the prefixes with history, and defers the work of recording changes.
+//!
+//! Adding a change to the trees of a [`Tracked`] prefix takes almost as long as the write itself, and history is rarely
+//! read. [`Prefixes::record`] therefore only appends the change to a list. The state before the listed changes is
+//! called the *checkpoint*. When the list is full, a background task applies the list to the checkpoint, which builds
+//! the next checkpoint. A read replays any changes that have not been applied yet.
+//!
+//! Building a checkpoint only fills a cache. The contents of history never depend on whether, when or on which thread a
+//! checkpoint was built.
+
+use std::fmt;
+use std::panic::UnwindSafe;
+use std::sync::{Arc, LazyLock, OnceLock};
+
+use super::key_log::Change;
+use super::tracked::Tracked;
+use super::tree_key::TreeKey;
+use crate::api::kv::Key;
+use crate::time::Duration;
+
+/// The maximum number of changes since the last checkpoint. This limits a replay to a few tens of milliseconds.
+const MAX_CHANGES: usize = 16_384;
+
+/// The maximum total size of the changes since the last checkpoint. This bounds how far memory use can exceed the size
+/// limits of the prefixes.
+const MAX_BYTES: u64 = 8 << 20;
+
+/// The prefixes with history, in byte order. At least one of the fields is set.
+#[derive(Clone, Debug)]
+pub(super) struct Prefixes {
+    /// The current state, if it has been built since the last change.
+    current: OnceLock<Vec<Tracked>>,
+    /// The data from which `current` is built. This field is set only if the last change came from
+    /// [`record`](Self::record).
+    deferred: Option<Deferred>,
+}
+
+/// A checkpoint and the changes after it.
+#[derive(Clone, Debug)]
+struct Deferred {
+    /// Each prefix with its age limit.
+    outline: Arc<[(Key, Duration)]>,
+    /// A lower bound for the wall-clock time at which the next change expires.
+    next_expiry: Option<Duration>,
+    checkpoint: Checkpoint,
+    /// Whether the checkpoint is new, which means that [`Prefixes::take_checkpoint`] has not returned it yet.
+    is_new: bool,
+    changes: Changes,
+}
+
+/// The state of all prefixes at one point. The state is built on first use, and clones share the result.
+#[derive(Clone)]
+pub(crate) struct Checkpoint(Arc<LazyLock<Vec<Tracked>, Build>>);
+
+type Build = Box<dyn FnOnce() -> Vec<Tracked> + Send + UnwindSafe>;
+
+impl Checkpoint {
+    fn new(build: impl FnOnce() -> Vec<Tracked> + Send + UnwindSafe + 'static) -> Self {
+        Self(Arc::new(LazyLock::new(Box::new(build))))
+    }
+
+    /// Builds the state, or waits while another thread builds it.
+    pub(crate) fn build(&self) {
+        LazyLock::force(&self.0);
+    }
+
+    /// Replays `changes` on top of the checkpoint, and returns the resulting state.
+    fn replay(&self, changes: &Changes) -> Vec<Tracked> {
+        let mut prefixes = self.0.to_vec();
+        let newest_first = std::iter::successors(changes.newest.0.as_deref(), |link| link.earlier.0.as_deref());
+        let mut by_prefix = vec![Vec::new(); prefixes.len()];
+        for recorded in newest_first {
+            by_prefix[recorded.position].push((&recorded.key, &recorded.change));
+        }
+        for (tracked, mut changes) in prefixes.iter_mut().zip(by_prefix).filter(|(_, changes)| !changes.is_empty()) {
+            changes.reverse();
+            tracked.record_all(&changes);
+        }
+        prefixes
+    }
+}
+
+impl fmt::Debug for Checkpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Checkpoint")
+    }
+}
+
+/// A list of changes with an O(1) clone.
+#[derive(Clone, Default)]
+struct Changes {
+    newest: Link,
+    count: usize,
+    bytes: u64,
+}
+
+#[derive(Clone, Default)]
+struct Link(Option<Arc<Recorded>>);
+
+struct Recorded {
+    /// The position of the key's prefix.
+    position: usize,
+    key: TreeKey,
+    change: Change,
+    earlier: Link,
+}
+
+impl Changes {
+    fn push(&mut self, position: usize, key: &[u8], change: Change) {
+        self.count += 1;
+        self.bytes += change.size() + key.len() as u64;
+        let earlier = std::mem::take(&mut self.newest);
+        self.newest = Link(Some(Arc::new(Recorded { position, key: TreeKey::new(key), change, earlier })));
+    }
+}
+
+impl fmt::Debug for Changes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} changes", self.count)
+    }
+}
+
+/// Frees the list in a loop, because recursion would overflow the stack.
+impl Drop for Link {
+    fn drop(&mut self) {
+        while let Some(mut recorded) = self.0.take().and_then(Arc::into_inner) {
+            self.0 = recorded.earlier.0.take();
+        }
+    }
+}
+
+impl Prefixes {
+    /// Returns the prefixes. The first call after a [`record`](Self::record) replays the deferred changes.
+    pub(super) fn get(&self) -> &[Tracked] {
+        self.current.get_or_init(|| {
+            let deferred = self.deferred.as_ref().expect("a state that is not built is deferred");
+            deferred.checkpoint.replay(&deferred.changes)
+        })
+    }
+
+    /// Returns the prefixes for modification. This drops the checkpoint, which could otherwise retain a purged value.
+    pub(super) fn get_mut(&mut self) -> &mut Vec<Tracked> {
+        self.get();
+        self.deferred = None;
+        self.current.get_mut().expect("`get` has built the state")
+    }
+
+    /// Returns whether the next [`get`](Self::get) must replay changes.
+    pub(super) fn is_deferred(&self) -> bool {
+        self.current.get().is_none()
+    }
+
+    /// Returns the number of prefixes.
+    pub(super) fn count(&self) -> usize {
+        self.deferred.as_ref().map_or_else(|| self.get().len(), |deferred| deferred.outline.len())
+    }
+
+    /// Returns the prefix at a position.
+    pub(super) fn name(&self, position: usize) -> &Key {
+        self.deferred.as_ref().map_or_else(|| &self.get()[position].prefix, |deferred| &deferred.outline[position].0)
+    }
+
+    /// Returns the position of the tracked prefix that `name` starts with. `name` can be a key or another prefix.
+    pub(super) fn position(&self, name: &[u8]) -> Option<usize> {
+        let after = match &self.deferred {
+            Some(deferred) => deferred.outline.partition_point(|(prefix, _)| **prefix <= *name),
+            None => self.get().partition_point(|tracked| *tracked.prefix <= *name),
+        };
+        after.checked_sub(1).filter(|position| name.starts_with(self.name(*position)))
+    }
+
+    /// Returns the earliest wall-clock time at which a change may expire. The time is exact after
+    /// [`get_mut`](Self::get_mut). After [`record`](Self::record), the time may be too early, because a limit may have
+    /// discarded the oldest change.
+    pub(super) fn next_expiry(&self) -> Option<Duration> {
+        match &self.deferred {
+            Some(deferred) => deferred.next_expiry,
+            None => self.get().iter().filter_map(Tracked::next_expiry).min(),
+        }
+    }
+
+    /// Records a change to a key. `position` identifies the key's prefix.
+    pub(super) fn record(&mut self, position: usize, key: &[u8], change: Change) {
+        if !self.is_deferred() {
+            self.defer();
+        }
+        let deferred = self.deferred.as_mut().expect("a state that is not built is deferred");
+        let expiry = change.event.stamp.time.unwrap_or_default().saturating_add(deferred.outline[position].1);
+        deferred.next_expiry = Some(deferred.next_expiry.map_or(expiry, |next| next.min(expiry)));
+        deferred.changes.push(position, key, change);
+        if deferred.changes.count >= MAX_CHANGES || deferred.changes.bytes >= MAX_BYTES {
+            // Build the previous checkpoint, so that unbuilt checkpoints cannot pile up. Normally a background task has
+            // already built it.
+            deferred.checkpoint.build();
+            let (previous, changes) = (deferred.checkpoint.clone(), std::mem::take(&mut deferred.changes));
+            deferred.checkpoint = Checkpoint::new(move || previous.replay(&changes));
+            deferred.is_new = true;
+        }
+    }
+
+    /// Makes the current state the checkpoint, so that later changes can be deferred.
+    fn defer(&mut self) {
+        let next_expiry = self.next_expiry();
+        let built = self.current.take().expect("the state is built");
+        let outline = built.iter().map(|tracked| (tracked.prefix.clone(), tracked.settings.max_age)).collect();
+        let checkpoint = Checkpoint::new(move || built);
+        self.deferred = Some(Deferred { outline, next_expiry, checkpoint, is_new: false, changes: Changes::default() });
+    }
+
+    /// Returns a checkpoint that is worth building in the background. Each checkpoint is returned once.
+    pub(super) fn take_checkpoint(&mut self) -> Option<Checkpoint> {
+        let deferred = self.deferred.as_mut()?;
+        std::mem::take(&mut deferred.is_new).then(|| deferred.checkpoint.clone())
+    }
+}
+
+impl From<Vec<Tracked>> for Prefixes {
+    fn from(prefixes: Vec<Tracked>) -> Self {
+        Self { current: prefixes.into(), deferred: None }
+    }
+}
+
+impl Default for Prefixes {
+    fn default() -> Self {
+        Vec::new().into()
+    }
+}
+
+impl PartialEq for Prefixes {
+    fn eq(&self, other: &Self) -> bool {
+        self.get() == other.get()
+    }
+}
+
+impl Eq for Prefixes {}
