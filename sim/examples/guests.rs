@@ -1,4 +1,5 @@
-//! A workload and a checker of one's own: guests sign a book on one server after the other, and no signature may get lost.
+//! An example of a custom workload and checker. Clients write signatures to a guest book, using each server in turn.
+//! The checker verifies that no signature is lost.
 
 use std::sync::{Arc, Mutex};
 
@@ -41,7 +42,7 @@ impl Checker for NothingIsLost {
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
         let signed = *self.0.lock().unwrap();
         for (host, agent) in world.agents() {
-            // The simulator has written a key, too.
+            // The store also has one key that the simulator wrote.
             ensure!(agent.store().kv_len() > signed, "host {host} lacks some of {signed} signatures");
         }
         Ok(())

@@ -1,4 +1,7 @@
-//! What the runs of a scenario must exercise together: a checker that never had anything to judge proves nothing.
+//! Defines the coverage requirements of each scenario. These are faults, operations and code paths, each of which must
+//! occur in at least one run.
+//!
+//! A checker proves nothing if its cases never occur, so `lictor-sim swarm` can enforce these requirements.
 
 use lictor_core::reach;
 
@@ -6,21 +9,22 @@ use crate::fault::{KINDS, Needs};
 use crate::scenario::ScenarioName;
 use crate::stats::{Counts, Stats};
 
-/// Damage that is rare, or that scenarios without a pool do not have.
+/// The fault counters that may stay at zero. These kinds of damage are rare or need a gossip pool.
 const RARE_DAMAGE: [&str; 5] = ["all servers replaced", "left", "crashed while leaving", "harmless", "undetectable"];
 
-/// Types whose variants the runs must send, log or ask for. Others have a mark, too, such as errors.
+/// The enums that require full coverage: every variant must occur in some run. Other enums, such as errors, also have
+/// coverage marks, but need not be covered.
 const KINDS_OF_MESSAGES: [&str; 7] =
     ["Request", "Command", "Body", "MessageKind", "BootstrapMessage", "ExecMessage", "ForwardOutcome"];
 
-/// What no simulation does, and who does it.
+/// Coverage marks that no simulation can reach, each with the reason.
 const NOT_SIMULATED: [(&str, &str); 2] = [
     ("Command::RegisterV1", "only agents with an older log format write it"),
     ("agent::Request::SetLogLevel", "only the runtime sends it"),
 ];
 
-/// Returns the marks of the engine that no run of this process has reached: see [`lictor_core::reach`]. Of the marks of variants, only
-/// those of requests, messages and commands count.
+/// Returns the engine's coverage marks (see [`lictor_core::reach`]) that no run in this process has reached. Enum
+/// variants are included only if they are requests, messages or commands.
 #[must_use]
 pub fn unreached() -> Vec<&'static str> {
     let counts = |name: &&str| {
@@ -32,8 +36,8 @@ pub fn unreached() -> Vec<&'static str> {
     missed.filter(counts).collect()
 }
 
-/// Returns what these runs of a scenario have not exercised, of all that it can. About fifty seeds exercise everything, and
-/// two hundred of `members`.
+/// Returns the names of the counters that the scenario failed to exercise. These counters are required, but are zero in
+/// `stats`. Covering all counters takes about 50 seeds, or about 200 seeds for the `members` scenario.
 #[must_use]
 pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
     let mut counts: Vec<(&str, Counts)> = vec![("clients", vec![("operations", stats.operations())])];
@@ -41,6 +45,7 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
         let kinds = KINDS.iter().filter(|kind| may_happen(kind.needs) && !kind.is_routine());
         kinds.map(|kind| (kind.name, stats.faults.get(kind.name).copied().unwrap_or_default())).collect()
     };
+    let groups = |titles: &'static [&'static str]| titles.iter().map(|title| (*title, stats.group(title)));
     match scenario.scenario().name {
         "kv" => {
             counts.push(("clients", vec![("wakes", stats.wakes)]));
@@ -70,25 +75,37 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
         "outages" => counts.push(("damage", vec![("all servers replaced", stats.damage.all_replaced)])),
         "dns" => counts.push(("resolvers", stats.group("resolvers"))),
         "names" => counts.push(("names", stats.group("names"))),
-        "txn" => counts.extend(["transactions", "service watchers"].map(|group| (group, stats.group(group)))),
+        "txn" => counts.extend(groups(&["transactions", "service watchers"])),
         "upgrade" => counts.push(("administrator", stats.group("administrator"))),
-        "locks" => counts.extend(["locks", "guests", "recipes"].map(|group| (group, stats.group(group)))),
+        "locks" => counts.extend(groups(&["locks", "guests", "recipes"])),
         "exec" => counts.push(("exec", stats.group("exec"))),
         "keyring" => counts.push(("keyring", stats.group("keyring"))),
         "wan-keys" => counts.push(("wan keys", stats.group("wan keys"))),
-        "pools" => counts.extend(["pools", "peers file"].map(|group| (group, stats.group(group)))),
+        "pools" => counts.extend(groups(&["pools", "peers file"])),
         "rollouts" => counts.push(("rollouts", stats.group("rollouts"))),
-        "api" => counts.extend(["users", "filters"].map(|group| (group, stats.group(group)))),
-        "acl" => counts.extend(["tokens", "filters"].map(|group| (group, stats.group(group)))),
+        "api" => counts.extend(groups(&["users", "filters"])),
+        "acl" => counts.extend(groups(&["tokens", "filters"])),
         "archives" => counts.push(("archives", stats.group("archives"))),
         "history" => counts.push(("history", stats.group("history"))),
         "changes" => counts.push(("changes", stats.group("changes"))),
         "imports" => counts.push(("imports", stats.group("imports"))),
-        "acl-admin" => counts.extend(["acl records", "agent tokens"].map(|group| (group, stats.group(group)))),
+        "acl-admin" => counts.extend(groups(&["acl records", "agent tokens", "permissions"])),
         "login" => counts.push(("login", stats.group("login"))),
         "operations" => counts.push(("load", stats.group("load"))),
         "expiry" => counts.push(("expiry", stats.group("expiry"))),
-        "checks" => counts.push(("checks", stats.group("checks"))),
+        "checks" => counts.extend(groups(&["checks", "causes"])),
+        "backups" => counts.extend(groups(&["backups", "audit"])),
+        "limits" => counts.push(("limit drills", stats.group("limit drills"))),
+        "startup" => counts.extend(groups(&["gossip trials", "membership trials", "certificates"])),
+        "components" => counts.extend(groups(&[
+            "raft group",
+            "log files",
+            "data directory",
+            "follower storage",
+            "downloads",
+            "images",
+            "frames",
+        ])),
         "text" => counts.push(("text", stats.group("text"))),
         "wan" => {
             counts.push(("faults", faults(|needs| needs == Needs::Datacenters)));
@@ -97,7 +114,8 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
         }
         _ => {}
     }
-    // Otherwise only some seeds have access control, and a few of them need not exercise all of it.
+    // Unless the scenario forces ACLs on, only some seeds enable them. Those seeds may be too few to exercise every ACL
+    // counter.
     if scenario.forces_access_control() {
         let has_client_agents =
             |(name, _): &(&str, u64)| *name != "at client agents" || scenario.scenario().has_client_agents();

@@ -1,4 +1,5 @@
-//! The commands for one plan: `plan`, `run`, `shrink` and `explain`, and how a failure is reported.
+//! Implements the subcommands that work on a single plan: `plan`, `run`, `shrink` and `explain`. Also prints the
+//! failure report, which the `swarm` subcommand uses too.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -16,13 +17,13 @@ use lictor_sim::{Plan, Simulation, swarm};
 
 use crate::workspace::processors;
 
-/// Most characters of an event in the log, except at its highest level.
+/// Maximum number of characters printed per event, except at the most verbose level.
 const WIDTH: usize = 200;
 
-/// Number of events that a report ends with.
+/// Number of recent events printed at the end of a failure report.
 const LAST_EVENTS: usize = 12;
 
-/// Seconds after which shrinking ends by default.
+/// Default time limit for shrinking, in seconds.
 pub(crate) const SHRINK_SECONDS: u64 = 50;
 
 #[derive(Debug, Args)]
@@ -54,7 +55,7 @@ impl AccessArgs {
     }
 }
 
-/// Source of a plan.
+/// Options that select a plan.
 #[derive(Debug, Args)]
 pub(crate) struct PlanArgs {
     /// Seed from which to generate the plan
@@ -126,13 +127,13 @@ pub(crate) struct ExplainArgs {
     picture: Option<PathBuf>,
 }
 
-/// A plan, and where it comes from.
+/// A plan together with its origin, which is a seed or a file.
 #[derive(Debug)]
 pub(crate) struct Case {
     plan: Plan,
-    /// Options that name it on a command line.
+    /// Command-line options that select this plan.
     options: String,
-    /// Beginning of the names of files about it.
+    /// File name stem for the files generated from this plan.
     stem: String,
 }
 
@@ -181,7 +182,8 @@ impl Case {
         format!("lictor-sim run {}", self.options)
     }
 
-    /// Prints the story of a failure, the last events, and the commands that lead further. The run is repeated for its events.
+    /// Prints a summary of the failure, the last events, and the commands to investigate it. Repeats the run to record
+    /// the events.
     pub(crate) fn report(&self, failure: &Failure, picture: Option<&Path>) -> Result<(), String> {
         let explanation = self.explain();
         complain!("\n{}", self.plan.summary());
@@ -192,14 +194,14 @@ impl Case {
                 events.rev().filter(|event| event.kind.level() <= Level::Messages).take(LAST_EVENTS).collect();
             last.iter().rev().for_each(|event| complain!("  {event:.WIDTH$}"));
         } else {
-            // The failure is that runs differ.
+            // The repeated run had a different result, so its events would not explain this failure.
             complain!("FAILED {failure}");
         }
         complain!("replay:  {} -v\nexplore: lictor-sim explain {}", self.replay(), self.options);
         picture.map_or(Ok(()), |path| save("picture", path, &explanation.picture()))
     }
 
-    /// Shrinks the plan and saves the result. Returns that with its failure, or `None` if the plan does not fail.
+    /// Shrinks the plan and saves the result. Returns the shrunk plan and its failure, or `None` if the plan passes.
     pub(crate) fn shrink(
         &self,
         jobs: usize,
@@ -278,7 +280,8 @@ pub(crate) fn run(args: &RunArgs) -> Result<ExitCode, String> {
 }
 
 impl RunArgs {
-    /// Returns which events are to be printed, if any. To select some is to ask for them.
+    /// Returns the filter for the event log, or `None` if no events should be printed. `--host`, `--from` and `--to`
+    /// imply `-v`.
     fn filter(&self, plan: &Plan) -> Result<Option<Filter>, String> {
         let level = match self.verbose {
             0 if self.host.is_empty() && self.from.or(self.to).is_none() => return Ok(None),
@@ -346,14 +349,14 @@ fn plan_text(plan: &Plan) -> String {
     serde_json::to_string_pretty(plan).expect("a plan should serialize to JSON")
 }
 
-/// Writes a file, and says what is in it.
+/// Writes `text` to `path`, and prints the path with the label `what`.
 fn save(what: &str, path: &Path, text: &str) -> Result<(), String> {
     std::fs::write(path, text).map_err(|why| format!("cannot write {}: {why}", path.display()))?;
     say!("{:<8} {}", format!("{what}:"), path.display());
     Ok(())
 }
 
-/// Returns a path as one word of a shell.
+/// Quotes a path for the shell, if necessary.
 fn quoted(path: &Path) -> String {
     let text = path.to_string_lossy();
     let is_plain = text.chars().all(|c| c.is_alphanumeric() || "/._-+".contains(c));

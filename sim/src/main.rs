@@ -1,6 +1,6 @@
-//! The `lictor-sim` command: runs one seed, or many.
+//! The `lictor-sim` command line: parses the arguments and dispatches to the subcommands.
 
-// A symbolic link to the module of the `lictor` binary. `cargo package` replaces the link with a copy.
+// `out.rs` is a symbolic link to the `lictor` binary's module. `cargo package` replaces the link with a copy.
 #[macro_use]
 mod out;
 mod hunt;
@@ -14,14 +14,14 @@ mod workspace;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use lictor_sim::experiment::Experiment;
+use lictor_sim::experiment::{Experiment, large_cluster};
 use lictor_sim::explain::Explanation;
 use lictor_sim::fault::catalog;
 use lictor_sim::run::{Kernel, run};
 use lictor_sim::scenario;
 use lictor_sim::{Plan, Simulation};
 
-// Resets the signal handling that the tests have inherited, before they start any process.
+// Linking this crate resets the inherited signal handling before the tests start any process.
 #[cfg(test)]
 use lictor_tests as _;
 
@@ -83,14 +83,23 @@ enum Command {
     Mutants(mutants::Args),
     /// Measure which lines of the simulated crates the seeds execute, and list the functions that never ran
     Coverage(line_coverage::Args),
-    /// Measure how many of a random sample of mechanical mutants the seeds find
+    /// Generate a random sample of mutants, and measure how many of them the seeds detect
     Sample(mutants::sample::Args),
     /// Search for one mutant on behalf of `sample`
     #[command(hide = true)]
     Probe(mutants::probe::Args),
-    /// Reproduce a measurement from a research paper in virtual time
+    /// Measure elections, gossip or a large cluster in virtual time
     #[command(subcommand)]
-    Experiment(Experiment),
+    Experiment(ExperimentCommand),
+}
+
+// `Experiment` is public and exhaustive, so a new variant there would break programs that match on it.
+#[derive(Debug, Subcommand)]
+enum ExperimentCommand {
+    #[command(flatten)]
+    FromPaper(Experiment),
+    /// Measure convergence times and server load while 1,000 agents join, restart and recover from a partition
+    LargeCluster(large_cluster::Args),
 }
 
 fn main() -> ExitCode {
@@ -121,7 +130,8 @@ fn execute(command: Command) -> Result<ExitCode, String> {
         Command::Coverage(args) => line_coverage::run(&args)?,
         Command::Sample(args) => mutants::sample::run(&args)?,
         Command::Probe(args) => mutants::probe::run(args),
-        Command::Experiment(experiment) => show!("{}", experiment.conduct()?),
+        Command::Experiment(ExperimentCommand::FromPaper(experiment)) => show!("{}", experiment.conduct()?),
+        Command::Experiment(ExperimentCommand::LargeCluster(args)) => show!("{}", large_cluster::conduct(&args)?),
     }
     Ok(ExitCode::SUCCESS)
 }

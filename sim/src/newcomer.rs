@@ -1,5 +1,7 @@
-//! A server that has taken the name of a datacenter. It is the only one of its cluster, has no clients, a perfect clock and a perfect disk:
-//! what matters is what others make of it.
+//! A server from an unrelated cluster that claims the name of an existing datacenter.
+//!
+//! The multi-datacenter simulation uses this server to test how the other servers react. The server is the only member
+//! of its cluster. It has no clients, and its clock and disk never fail.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,10 +15,10 @@ use lictor_core::raft::Configuration;
 use lictor_core::recovery::Recovered;
 use lictor_core::time::{Duration, Instant};
 
-/// Its node name.
+/// The newcomer's node name.
 const NAME: &str = "newcomer";
 
-/// The newcomer.
+/// A single-server cluster that claims the name of an existing datacenter.
 #[derive(Debug)]
 pub(crate) struct Newcomer {
     agent: Agent,
@@ -26,7 +28,8 @@ pub(crate) struct Newcomer {
 }
 
 impl Newcomer {
-    /// Starts it with the settings of a server whose datacenter's name it takes. It joins others at `contacts`.
+    /// Starts the server, which joins the WAN pool through `contacts`. The server's configuration is a copy of `like`.
+    /// `like` must belong to a server of the existing datacenter with the same name.
     pub(crate) fn start(like: &Config, wan: Wan, contacts: &[SocketAddr], seed: u64, now: Instant) -> Self {
         let (id, address) = (PeerId::numbered(u64::MAX - 1), SocketAddr::new(wan.address.ip(), 8300));
         let mut config = Config { id, name: NAME.to_owned(), address, wan: Some(wan), ..like.clone() };
@@ -42,25 +45,25 @@ impl Newcomer {
         Self { agent, config, inputs: BTreeMap::new(), input_count: 0 }
     }
 
-    /// Returns its name and address in the pool of all datacenters' servers.
+    /// Returns the server's name and address in the WAN pool.
     pub(crate) fn identity(&self) -> (String, SocketAddr) {
         let address = self.config.wan.as_ref().map_or(self.config.address, |wan| wan.address);
         (self.config.wan_name(NAME), address)
     }
 
-    /// Has an input reach it.
+    /// Schedules an input for delivery at time `at`.
     pub(crate) fn receive(&mut self, at: Instant, input: Input) {
         self.input_count += 1;
         self.inputs.insert((at, self.input_count), input);
     }
 
-    /// Returns when it has something to do.
+    /// Returns the time of the next input or timeout.
     pub(crate) fn next(&self) -> Option<Instant> {
         let input = self.inputs.first_key_value().map(|((at, _), _)| *at);
         input.into_iter().chain(self.agent.poll_timeout()).min()
     }
 
-    /// Lets it do what is due. Returns what it tells other datacenters.
+    /// Processes the inputs and timeouts that are due. Returns the messages to send to other datacenters.
     pub(crate) fn step(&mut self, now: Instant) -> Vec<Transmit> {
         let mut inputs = vec![Input::Timeout];
         while let Some(entry) = self.inputs.first_entry().filter(|entry| entry.key().0 <= now) {
@@ -75,7 +78,7 @@ impl Newcomer {
                     Output::Job(job) => inputs.push(Input::JobDone { id: job.id, outcome: JobOutcome::Done }),
                     Output::Reserve { file, size } => inputs.push(Input::Reserved { file, size, granted: true }),
                     Output::Wan(transmit) => sent.push(transmit),
-                    // It has neither neighbours nor clients.
+                    // The newcomer has no LAN peers and no clients.
                     _ => {}
                 }
             }

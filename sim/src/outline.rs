@@ -1,6 +1,7 @@
 //! Finds functions and `impl` blocks in formatted Rust source.
 //!
-//! In the output of `cargo fmt`, an item ends at the first closing brace with the item's indentation, so no parser is needed.
+//! No parser is needed. In code formatted by `cargo fmt`, an item ends at the first closing brace that has the same
+//! indentation as the item.
 
 use std::ops::RangeInclusive;
 
@@ -9,12 +10,12 @@ use std::ops::RangeInclusive;
 pub(crate) struct Block<'a> {
     /// The first line, without its indentation.
     pub(crate) head: &'a str,
-    /// Line numbers, from 1.
+    /// The block's line numbers, starting at 1.
     pub(crate) lines: RangeInclusive<usize>,
 }
 
 impl Block<'_> {
-    /// Returns the name of a function.
+    /// Returns the function's name.
     pub(crate) fn name(&self) -> &str {
         let after = self.head.split_once("fn ").map_or(self.head, |(_, after)| after);
         after.split(['(', '<']).next().unwrap_or(after)
@@ -43,7 +44,7 @@ pub(crate) fn blocks(source: &str, begins: fn(&str) -> bool) -> Vec<Block<'_>> {
     blocks
 }
 
-/// Returns whether a line is the first of a function.
+/// Returns whether `line` starts a function.
 pub(crate) fn begins_function(line: &str) -> bool {
     const QUALIFIERS: [&str; 3] = ["const", "async", "unsafe"];
     let line = line.trim_start();
@@ -52,7 +53,7 @@ pub(crate) fn begins_function(line: &str) -> bool {
     line.split_once("fn ").is_some_and(|(before, _)| before.split_whitespace().all(|word| QUALIFIERS.contains(&word)))
 }
 
-/// Returns whether a line is the first of an implementation of `Display` or `Debug`.
+/// Returns whether `line` starts an implementation of `Display` or `Debug`.
 pub(crate) fn begins_formatting(line: &str) -> bool {
     line.trim_start().starts_with("impl") && (line.contains("Display for ") || line.contains("Debug for "))
 }

@@ -1,4 +1,4 @@
-//! One run: carries out a plan on a fresh thread, and returns a report.
+//! A single simulation run: [`Simulation`] executes a plan on a new thread and returns a report.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -19,25 +19,25 @@ use crate::violation::{Subject, Violation};
 use crate::wan::Datacenters;
 use crate::workload::{self, Workload};
 
-/// Most events of a run. A run that has more goes in circles.
-const MOST_EVENTS: u64 = 60_000_000;
+/// Maximum number of events in a run. A run that reaches this limit is assumed to be stuck in a loop.
+const MAX_EVENTS: u64 = 60_000_000;
 
-/// Most virtual time of a run, in addition to that of its plan.
-const LONGEST: Duration = Duration::from_secs(4 * 3_600);
+/// Maximum virtual time by which a run may exceed its planned duration.
+const MAX_OVERRUN: Duration = Duration::from_secs(4 * 3_600);
 
 /// Source of time for a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kernel {
-    /// The run is the only task of a madsim runtime, whose clock the world advances. Everything that asks the operating
-    /// system for the time or for random numbers gets madsim's. Only in builds with `--cfg madsim`.
+    /// Runs as the only task of a madsim runtime and advances that runtime's clock. madsim intercepts all requests to
+    /// the operating system for the time or for random numbers. Available only in builds with `--cfg madsim`.
     #[cfg(madsim)]
     Madsim,
-    /// The run is independent of madsim. If its trace differs, something from outside has influenced the run.
+    /// Runs without madsim. If the trace differs from the madsim trace, an external input has affected the run.
     Plain,
 }
 
 impl Kernel {
-    /// Kernels of this build. The first one is the default.
+    /// The kernels available in this build. The first is the default.
     pub const ALL: &[Self] = &[
         #[cfg(madsim)]
         Self::Madsim,
@@ -51,20 +51,20 @@ impl Default for Kernel {
     }
 }
 
-/// Report of a run.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
     /// Seed of the plan.
     pub seed: u64,
-    /// Hash of everything that happened.
+    /// Hash of all events in the run.
     pub trace: Trace,
-    /// Counts of what was exercised.
+    /// Counters of what the run exercised.
     pub stats: Stats,
-    /// Violation, if there was one.
+    /// The violation that ended the run, if any.
     pub failure: Option<Failure>,
-    /// Everything that happened, line by line, if that was requested.
+    /// One line of text per event. Empty unless the event log was requested.
     pub event_log: Vec<String>,
-    /// Events as data, as far as they were [recorded](Simulation::recording).
+    /// The structured events that were [recorded](Simulation::recording).
     pub recording: Recording,
 }
 
@@ -73,9 +73,9 @@ pub struct Report {
 pub struct Failure {
     /// Time of the violation.
     pub at: Instant,
-    /// Who found it: a checker, a workload, or the kernel.
+    /// Name of the checker, workload or kernel component that found the violation.
     pub found_by: &'static str,
-    /// Description of the violation. A last line of JSON may follow it: use [`Failure::violation`] to get the parts.
+    /// Description of the violation, optionally followed by a line of JSON. Use [`Failure::violation`] to parse it.
     pub what: String,
 }
 
@@ -87,13 +87,13 @@ impl Failure {
         Self { at, found_by, what: if is_plain { violation.text } else { violation.into() } }
     }
 
-    /// Returns the rule, the subjects and the description. A plain string has the name of its checker as the rule.
+    /// Returns the rule, the subjects and the description. For a plain-text failure, the rule is the checker's name.
     #[must_use]
     pub fn violation(&self) -> Violation {
         Violation::decode(&self.what, self.found_by)
     }
 
-    /// Shortens long values in the description, and replaces servers with their hosts.
+    /// Shortens long values in the description, and refers to servers by their host names.
     fn readable(self, world: &World) -> Self {
         let mut violation = self.violation();
         violation.text = world.readable(&violation.text);
@@ -113,7 +113,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// A run to be done: a plan, and what a program adds to it.
+/// A builder for a run: a plan with optional custom workloads and checkers.
 ///
 /// ```
 /// use lictor_sim::{Plan, Simulation};
@@ -132,26 +132,26 @@ pub struct Simulation {
 }
 
 impl Simulation {
-    /// Prepares the run of a plan.
+    /// Creates a simulation of `plan`.
     #[must_use]
     pub fn new(plan: Plan) -> Self {
         let (workloads, checkers) = (Vec::new(), Vec::new());
         Self { plan, kernel: Kernel::default(), with_event_log: false, level: None, workloads, checkers }
     }
 
-    /// Chooses the source of time.
+    /// Sets the source of time.
     #[must_use]
     pub fn kernel(self, kernel: Kernel) -> Self {
         Self { kernel, ..self }
     }
 
-    /// Records everything that happens, line by line.
+    /// Sets whether the report includes a text log of all events.
     #[must_use]
     pub fn with_event_log(self, with_event_log: bool) -> Self {
         Self { with_event_log, ..self }
     }
 
-    /// Records the events of this level and those below it, for [`Report::recording`].
+    /// Records the events up to and including this level, for [`Report::recording`].
     #[must_use]
     pub fn recording(self, level: Level) -> Self {
         Self { level: Some(level), ..self }
@@ -177,10 +177,10 @@ impl Simulation {
         self
     }
 
-    /// Carries out the plan on a fresh thread, so that no thread-local state can make a difference.
+    /// Runs the plan on a new thread, so that thread-local state cannot affect the result.
     ///
     /// # Panics
-    /// If the system gives out no thread.
+    /// Panics if the thread cannot be spawned.
     #[must_use]
     pub fn run(mut self) -> Report {
         capture_panics();
@@ -233,7 +233,7 @@ impl Simulation {
 }
 
 impl Simulation {
-    /// Carries out a plan with several datacenters. What a program adds takes place in the first.
+    /// Runs a plan with several datacenters. Custom workloads and checkers run in the first datacenter.
     fn run_datacenters(self, mut advance: impl FnMut(Duration)) -> Report {
         let Self { plan, level, workloads, checkers, .. } = self;
         let wan = plan.wan.clone().expect("the plan should have several datacenters");
@@ -249,7 +249,7 @@ impl Simulation {
             while let Some((at, number)) = all.next() {
                 advance(at.since(all.now));
                 all.step(at, number)?;
-                // The last number is a newcomer's, which has no phases.
+                // The last number refers to the `Newcomer`, which has no world to check.
                 all.worlds.get(number).map_or(Ok(()), check_progress)?;
             }
             all.worlds.iter_mut().try_for_each(World::check_end)
@@ -284,7 +284,7 @@ impl Simulation {
     }
 }
 
-/// Builds the world of a plan with the plan's workloads and checkers, followed by those that a program has added.
+/// Builds the world for `plan`. The custom workloads and checkers are added after the plan's own.
 fn build_world(
     plan: &Plan,
     level: Option<Level>,
@@ -299,7 +299,7 @@ fn build_world(
     Ok(World::new(plan, level, workloads, checkers))
 }
 
-/// Carries out a plan as it is.
+/// Runs a plan without custom workloads or checkers.
 #[must_use]
 pub fn run(plan: &Plan, kernel: Kernel, with_event_log: bool) -> Report {
     Simulation::new(plan.clone()).kernel(kernel).with_event_log(with_event_log).run()
@@ -316,7 +316,7 @@ fn failed(seed: u64, rule: &str, why: &str) -> Report {
     }
 }
 
-/// Runs the world to its end. A panic counts as a failure, and so does a run without an end.
+/// Runs the world to completion and returns the failure, if any. The run also fails if it panics or does not terminate.
 fn run_guarded(world: &mut World, mut advance: impl FnMut(Duration)) -> Option<Failure> {
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         world.begin()?;
@@ -330,20 +330,23 @@ fn run_guarded(world: &mut World, mut advance: impl FnMut(Duration)) -> Option<F
     failure_of(outcome, world.finder(), world.now()).map(|failure| failure.readable(world))
 }
 
-/// Returns what a run has failed of, if it has.
+/// Converts the outcome of a run into a failure, or returns `None` if the run passed.
 fn failure_of(outcome: thread::Result<CheckOutcome>, finder: &'static str, at: Instant) -> Option<Failure> {
     let (found_by, violation) = match outcome {
         Ok(Ok(())) => return None,
         Ok(Err(what)) => (finder, Violation::decode(&what, finder)),
-        Err(_) => ("panic", LAST_PANIC.take().unwrap_or_else(|| Violation::new("panic", "panicked without a message"))),
+        Err(_) => (
+            "panic",
+            LAST_PANIC.take().unwrap_or_else(|| Violation::new("panic", "the code panicked without a message")),
+        ),
     };
     Some(Failure::new(at, found_by, violation))
 }
 
-/// Checks that a run comes to its end.
+/// Fails if the run has exceeded the event limit or the time limit.
 fn check_progress(world: &World) -> CheckOutcome {
     let events = world.trace.events();
-    if events >= MOST_EVENTS {
+    if events >= MAX_EVENTS {
         return Err(violation!(
             "run/event-limit",
             [],
@@ -352,7 +355,7 @@ fn check_progress(world: &World) -> CheckOutcome {
         ));
     }
     let planned = Duration::from_millis(world.plan.fault_ms + world.plan.liveness_ms);
-    if world.now() > Instant::ZERO + planned + LONGEST {
+    if world.now() > Instant::ZERO + planned + MAX_OVERRUN {
         return Err(violation!(
             "run/time-limit",
             [],
@@ -370,7 +373,8 @@ thread_local! {
     static LAST_PANIC: RefCell<Option<Violation>> = const { RefCell::new(None) };
 }
 
-/// Keeps panics in runs off the standard error. They are reported with their seed.
+/// Installs a panic hook that records panics on simulation threads instead of printing them. The run's report then
+/// shows the panic together with the seed.
 fn capture_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {

@@ -1,5 +1,5 @@
-//! Scenarios: combinations of a cluster, workloads and faults that a seed draws a plan from. To add one, add a row to
-//! [`SCENARIOS`].
+//! Scenarios are templates for plans. Each scenario describes a cluster, workloads and faults, from which a seed
+//! generates a concrete plan. To add a scenario, add a row to [`SCENARIOS`].
 
 use std::str::FromStr;
 
@@ -22,39 +22,47 @@ pub(crate) use defaults::Outline;
 pub(crate) use for_guests::Shape;
 pub use table::SCENARIOS;
 
-/// What the plans of a scenario have in common.
+/// A template from which plans are generated.
 #[derive(Debug)]
 pub struct Scenario {
-    /// Name on the command line and in plans.
+    /// The name used on the command line and in plans.
     pub name: &'static str,
-    /// What it exercises.
+    /// A short description of what the scenario exercises.
     pub about: &'static str,
-    /// Numbers of servers, one of which is drawn.
+    /// Possible numbers of servers. Each plan picks one at random.
     servers: &'static [u64],
-    /// Numbers of datacenters, one of which is drawn.
+    /// Possible numbers of datacenters. Each plan picks one at random.
     datacenters: &'static [u64],
-    /// Client agents besides them.
+    /// How many client agents run alongside the servers.
     client_agents: ClientAgents,
-    /// Raft multipliers, one of which is drawn.
+    /// Possible raft multipliers. Each plan picks one at random.
     multipliers: &'static [u32],
-    /// Range of the number of clients of the key-value store, and whether they delete whole trees.
+    /// Minimum and maximum number of key-value clients.
     clients: (u64, u64),
     deletes_trees: bool,
-    /// Range of the duration of the faults.
+    /// Minimum and maximum duration of the fault phase.
     fault_ms: (u64, u64),
-    /// Longest pause and partition, if some are to be much longer than an election.
+    /// Maximum duration of a pause or partition. Set only in scenarios where these faults can last much longer than an
+    /// election.
     long_ms: Option<u64>,
-    /// Share of the plans whose agents have small limits and compact their logs all the time: one in so many, or none.
+    /// How often plans use small limits: `Some(n)` means one plan in `n`. Small limits make the agents compact their
+    /// logs frequently.
     small_in: Option<u64>,
-    /// Least size of a piece of a snapshot. Where the store is larger, small pieces would take too long.
+    /// Minimum size of a snapshot chunk. Scenarios with a larger store need larger chunks, or transfers would take too
+    /// long.
     piece_bytes: usize,
-    /// Keys of the workloads, as in [`KINDS`].
+    /// Keys of the scenario's workloads in [`KINDS`].
     workloads: &'static [&'static str],
 }
 
 impl Scenario {
-    /// Returns whether its plans can have [access control](access). `acl`, `acl-admin` and `text` have their own, `imports`
-    /// replaces all tokens, the operator of `members` replaces the agents' discovery, and `bench` must stay comparable.
+    /// Returns whether [access control](access) can be added to this scenario's plans.
+    ///
+    /// The exceptions are:
+    /// - `acl`, `acl-admin` and `text`, which set up access control themselves.
+    /// - `imports`, which replaces all tokens.
+    /// - `members`, in which an operator replaces the agents' peer discovery.
+    /// - `bench`, whose results must stay comparable.
     #[must_use]
     pub fn can_have_access_control(&self) -> bool {
         !matches!(self.name, "acl" | "acl-admin" | "imports" | "text" | "members" | "bench")
@@ -65,21 +73,22 @@ impl Scenario {
     }
 }
 
-/// One in this many seeds of a swarm has access control without that ending.
+/// The default frequency of access control: one seed in this many enables it. The default applies if the scenario name
+/// has no `+acl` suffix.
 const ACCESS_CONTROL_IN: u64 = 4;
 
-/// Client agents of a scenario.
+/// The number of client agents in a scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ClientAgents {
-    /// None.
+    /// No client agents.
     None,
-    /// Up to two.
+    /// Up to two client agents.
     Few,
-    /// Up to six, and now and then many.
+    /// Usually up to six client agents, and occasionally up to 30.
     Many,
 }
 
-/// The scenario that plans are drawn from by default.
+/// The name of the default scenario.
 pub const DEFAULT: &str = "kv";
 
 impl ScenarioName {
@@ -92,10 +101,10 @@ impl ScenarioName {
             .expect("a parsed scenario name should be in the scenario table")
     }
 
-    /// Returns the same scenario with access control in all of its plans.
+    /// Returns this scenario with access control enabled in every plan.
     ///
     /// # Errors
-    /// Fails if the scenario cannot have the option.
+    /// Fails if access control cannot be added to the scenario.
     pub fn with_access_control(self) -> Result<Self, String> {
         if !self.scenario().can_have_access_control() {
             let able = SCENARIOS.iter().filter(|scenario| scenario.can_have_access_control());
@@ -105,7 +114,7 @@ impl ScenarioName {
         Ok(Self { forces_access_control: true, ..self })
     }
 
-    /// Returns the variant of the scenario that swarms and commands run for a seed: one seed in four has access control.
+    /// Returns the variant of the scenario to run for `seed`. One seed in four enables access control.
     #[must_use]
     pub fn for_seed(self, seed: u64) -> Self {
         let is_drawn = stream(seed, Stream::Workload(WITH_ACCESS_CONTROL, 0)).one_in(ACCESS_CONTROL_IN);
@@ -139,27 +148,29 @@ impl<'de> Deserialize<'de> for ScenarioName {
     }
 }
 
-/// Size of a cluster, in place of what the seed says.
+/// Overrides for the cluster size that the seed would generate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Size {
     /// Number of client agents.
     pub agents: Option<usize>,
-    /// Number of services that each agent defines in its files.
+    /// Number of services that each agent defines in its configuration files.
     pub services: usize,
 }
 
 impl Plan {
-    /// Returns the plan of a seed. It has the option of access control only if the name asks for it, as in `kv+acl`.
+    /// Generates the plan for a seed. Access control is added only if the scenario name requests it, as in `kv+acl`, or
+    /// if the scenario tests logins.
     ///
     /// # Panics
-    /// If there is no such scenario.
+    /// Panics if the scenario does not exist.
     #[must_use]
     pub fn draw(seed: u64, scenario: &str) -> Self {
         let scenario = scenario.parse().unwrap_or_else(|why| panic!("{why}"));
         Self::draw_sized(seed, scenario, Size::default())
     }
 
-    /// Returns the plan of a seed. The size counts for scenarios with many client agents.
+    /// Generates the plan for a seed with the given cluster size. `size` applies only to scenarios with many client
+    /// agents.
     #[must_use]
     pub fn draw_sized(seed: u64, name: ScenarioName, size: Size) -> Self {
         let mut plan = Self::draw_datacenters(seed, name, size);
@@ -169,7 +180,7 @@ impl Plan {
         plan
     }
 
-    /// Returns the plan of the first datacenter with those of the others.
+    /// Generates the plan of the first datacenter. That plan contains the plans of any other datacenters.
     fn draw_datacenters(seed: u64, name: ScenarioName, size: Size) -> Self {
         let mut plan = Self::draw_one(seed, name, size);
         let mut rng = stream(seed, Stream::Workload("datacenters", 0));
@@ -188,7 +199,7 @@ impl Plan {
             }
             fault::add_early_crashes(&mut rng, &mut plan.faults);
         }
-        // A newcomer would lack the rotated keys, and may rightly take the name of a datacenter that has left.
+        // A newcomer would lack the rotated keys, and could legitimately claim the name of a datacenter that has left.
         if !plan.has(wan_keys::KIND.key) && !plan.has(pools::KIND.key) {
             fault::add_taken_name(&mut rng, plan.fault_ms, &mut plan.faults);
         }
@@ -199,7 +210,7 @@ impl Plan {
         plan
     }
 
-    /// Returns the plan of a datacenter.
+    /// Generates the plan of one datacenter.
     fn draw_one(seed: u64, name: ScenarioName, size: Size) -> Self {
         let scenario = name.scenario();
         let mut rng = stream(seed, Stream::Plan);
@@ -245,29 +256,29 @@ impl Plan {
             clients: (0..clients).map(|_| draw_client(rng, agents, scenario.deletes_trees)).collect(),
             keys: rng.between(1, KEYS.len() as u64) as usize,
             fault_ms,
-            // Part of the liveness phase passes before anything can be demanded.
+            // The cluster needs part of the liveness phase to recover before progress can be required.
             liveness_ms: 2_000 + 15 * election_ms + rng.between(2_000, 6_000),
             snapshots: is_small.then(|| draw_snapshots(rng, scenario.piece_bytes)),
-            // An operator stands in for the agents' discovery of each other.
+            // With an operator, the agents do not discover each other, so there is no gossip pool.
             pool: (!is_operated).then(|| draw_pool(rng, is_pooled, size.services)),
-            limits: is_small.then(|| draw_limits(rng, scenario.piece_bytes)),
+            limits: is_small.then(|| draw_limits(rng, seed, scenario.piece_bytes)),
             workloads: kinds.map(|kind| (kind.key.to_owned(), (kind.draw)(rng, cluster))).collect(),
             rare_choices: false,
             faults: fault::draw(rng, frame),
             datacenter: None,
             wan: None,
         };
-        let mut rng = stream(seed, Stream::Strangers);
+        let mut rng = stream(seed, Stream::UnknownPeers);
         if let Some(pool) = &mut plan.pool {
             pool.encrypted =
                 rng.one_in(2) || scenario.workloads.iter().any(|key| ["keyring", wan_keys::KIND.key].contains(key));
             if pool.encrypted {
-                fault::add_strangers(&mut rng, frame, &mut plan.faults);
+                fault::add_unknown_peers(&mut rng, frame, &mut plan.faults);
             }
         } else if is_operated {
             fault::add_recovery(&mut rng, frame, &mut plan.faults);
         }
-        // They cost time, which counts where little goes wrong, and where speed is measured.
+        // Rare choices cause delays, which would distort runs with few faults and benchmark runs.
         plan.rare_choices = Severity::of(&plan.faults) == Severity::Full && scenario.name != "bench" && rng.one_in(2);
         if is_pooled && client_agents > 0 {
             fault::add_replacement(&mut rng, frame, &mut plan.faults);
@@ -276,7 +287,8 @@ impl Plan {
             plan.liveness_ms += recipes::RECOVERY.as_millis() as u64;
         }
         if scenario.workloads.contains(&"load") {
-            // Any other trouble would excuse the failures that this scenario looks for.
+            // Inject only routine faults. Any other fault would justify failed requests, and this scenario is meant to
+            // detect such failures.
             plan.faults = fault::routine::draw(&mut rng, frame);
             (plan.rare_choices, plan.network.loss_ppm, plan.network.damage_ppm) = (false, 0, 0);
         }
@@ -284,7 +296,7 @@ impl Plan {
     }
 }
 
-/// Draws which hosts join later, and which one is removed in the end.
+/// Randomly picks the hosts that join later, and at most one host to remove at the end.
 fn draw_roles(rng: &mut Rng, hosts: &mut [HostPlan]) {
     for host in &mut hosts[1..] {
         host.joins = rng.one_in(3);
@@ -336,7 +348,7 @@ fn draw_network(rng: &mut Rng) -> NetworkPlan {
 fn draw_client(rng: &mut Rng, servers: usize, deletes_trees: bool) -> ClientPlan {
     let think = *rng.pick(&[20_000, 50_000, 100_000, 300_000]);
     let timeout = *rng.pick(&[100, 1_000, 4_000, 20_000]);
-    // Some clients only watch, some never do, and the rest do everything.
+    // Some clients only watch, some only read without blocking, and the rest use every operation.
     let mut mix = Mix {
         put: 30,
         cas: rng.below(20) as u32,
@@ -362,7 +374,8 @@ fn draw_client(rng: &mut Rng, servers: usize, deletes_trees: bool) -> ClientPlan
     }
 }
 
-/// Draws small limits, so that logs are compacted all the time, and even a small store has several pieces.
+/// Generates small snapshot limits. With these limits, logs are compacted frequently, and even a small store needs
+/// several chunks.
 fn draw_snapshots(rng: &mut Rng, piece_bytes: usize) -> SnapshotPlan {
     SnapshotPlan {
         entries: *rng.pick(&[1, 5, 20, 60, 300]),
@@ -375,14 +388,16 @@ fn draw_snapshots(rng: &mut Rng, piece_bytes: usize) -> SnapshotPlan {
     }
 }
 
-/// Draws limits down to the smallest, by which every message has a single entry.
-fn draw_limits(rng: &mut Rng, least_bytes: usize) -> LimitsPlan {
+/// Generates random limits. With the smallest values, each append message holds a single entry.
+fn draw_limits(rng: &mut Rng, seed: u64, least_bytes: usize) -> LimitsPlan {
     LimitsPlan {
         append_bytes: (*rng.pick(&[1, 100, 4_000, 1 << 20])).max(least_bytes),
         inflight_messages: *rng.pick(&[1, 2, 64]),
         inflight_bytes: (*rng.pick(&[1, 1_000, 16 << 20])).max(least_bytes),
         tombstone_ttl_ms: *rng.pick(&[1, 1_000, 60_000, 900_000]),
         large_change: *rng.pick(&[None, Some(1), Some(2)]),
+        // A separate generator leaves the rest of the plan as it is.
+        offload_rows: *Rng::seeded(!seed).pick(&[None, None, Some(1), Some(2)]),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Counts of what runs exercised. A run without a failure means little without them.
+//! Counters of what the runs exercised. They show whether a passing run actually tested anything.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +9,7 @@ use lictor_core::time::Duration;
 
 use crate::event_log::text::span;
 
-/// Counts with their names.
+/// A list of named counters.
 pub type Counts = Vec<(&'static str, u64)>;
 
 /// Kinds of operations that are counted separately.
@@ -31,24 +31,24 @@ const KINDS: [&str; 12] = [
 /// Outcomes of operations.
 const ENDS: [&str; 4] = ["answered", "returned false", "refused", "unknown"];
 
-/// Counts of one run, or of many.
+/// Counters for one run, or totals for several runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Number of runs.
     pub runs: u64,
-    /// Elected leaders.
+    /// Number of elections won.
     pub elections: u64,
-    /// Candidacies.
+    /// Number of election campaigns started.
     pub campaigns: u64,
     /// Leaders that stepped down.
     pub step_downs: u64,
-    /// Leaders that took over with uncommitted entries.
+    /// Leaders that were elected with uncommitted entries in their log.
     pub inherited_logs: u64,
     /// Entries that were truncated from logs.
     pub entries_cut_off: u64,
     /// Committed entries.
     pub committed: u64,
-    /// Faults, by name.
+    /// Number of injected faults, by name.
     pub faults: BTreeMap<&'static str, u64>,
     /// Messages sent.
     pub messages: u64,
@@ -64,51 +64,52 @@ pub struct Stats {
     pub packets: u64,
     /// Gossip packets lost.
     pub packets_lost: u64,
-    /// Synced groups of writes.
+    /// Batches of writes synced to disk.
     pub syncs: u64,
-    /// Reservations refused for lack of space.
+    /// Disk space reservations that were refused because the disk was full.
     pub reservations_refused: u64,
-    /// Notices of a full disk.
+    /// Times that a disk was reported as full.
     pub disks_full: u64,
     /// Processes that stopped after a failed write.
     pub disk_failures: u64,
-    /// Completed file tasks, even those without space.
+    /// Completed file tasks, including tasks that failed on a full disk.
     pub jobs: u64,
-    /// File tasks that found the disk full.
+    /// File tasks that failed because the disk was full.
     pub jobs_without_room: u64,
     /// Snapshots and log compaction.
     pub snapshots: Snapshots,
     /// Membership changes.
     pub members: Members,
-    /// Lasting damage.
+    /// Faults with a permanent effect, such as disk damage.
     pub damage: Damage,
     /// Sessions and lock delays in the committed log.
     pub sessions: Sessions,
-    /// What workloads did, by the titles of their groups.
+    /// Workload counters, by group title.
     pub workloads: BTreeMap<&'static str, Counts>,
-    /// Candidacies of servers without a vote in the committed configuration.
+    /// Campaigns by servers that are not voters in the committed configuration.
     pub outsiders_campaigns: u64,
-    /// Reads that a view answered.
+    /// Reads answered from a published view.
     pub views_asked: u64,
-    /// Blocked queries that a change woke.
+    /// Blocking queries woken by a change.
     pub wakes: u64,
     /// Requests to a host that was down.
     pub connections_refused: u64,
-    /// Histories that were too large to judge.
+    /// Histories that were too large to check for linearizability.
     pub undecided: u64,
     /// Operations by kind and outcome.
     pub(crate) operations: [[u64; ENDS.len()]; KINDS.len()],
-    /// Longest time in which no running server took itself for the leader. Of many runs, the longest of all.
+    /// The longest period without a leader, meaning that no running server considered itself the leader. For several
+    /// runs, this is the maximum.
     pub longest_without_leader: Duration,
-    /// Longest time that a client waited for a write on keys that succeeded. Of many runs, the longest of all.
+    /// Longest time that a client waited for a successful key-value write. For several runs, this is the maximum.
     pub longest_write: Duration,
     /// Number of events.
     pub events: u64,
-    /// Virtual time.
+    /// Elapsed virtual time.
     pub simulated: Duration,
 }
 
-/// Defines a group of counts with their names.
+/// Defines a struct of counters, each with a display name.
 macro_rules! counts {
     ($(#[$doc:meta])* $name:ident { $($(#[$field_doc:meta])* $field:ident: $text:literal,)+ }) => {
         $(#[$doc])*
@@ -120,7 +121,7 @@ macro_rules! counts {
 
         #[allow(unreachable_pub, reason = "some workloads are private")]
         impl $name {
-            /// Returns the counts with their names.
+            /// Returns the counters with their display names.
             #[must_use]
             pub fn named(&self) -> $crate::stats::Counts {
                 vec![$(($text, self.$field)),+]
@@ -137,17 +138,17 @@ macro_rules! counts {
 pub(crate) use counts;
 
 counts! {
-    /// Snapshots and log compaction.
+    /// Counters for snapshots and log compaction.
     Snapshots {
         /// Snapshots that servers took of their own state.
         cut: "taken",
-        /// Compacted logs.
+        /// Log compactions.
         compacted: "logs compacted",
-        /// Snapshots that found the disk full.
+        /// Snapshots that failed because the disk was full.
         no_room: "failed on a full disk",
         /// Snapshots that a leader began to send.
         begun: "transfers started",
-        /// Messages with a piece of a snapshot.
+        /// Snapshot chunks sent.
         pieces: "chunks",
         /// Snapshots sent completely.
         sent: "transfers completed",
@@ -161,23 +162,23 @@ counts! {
 counts! {
     /// Committed membership changes.
     Members {
-        /// Servers that joined, without a vote.
+        /// Servers that joined as non-voters.
         joined: "joined",
-        /// Members that got a vote.
+        /// Non-voters promoted to voters.
         promoted: "promoted",
         /// Members removed.
         removed: "removed",
-        /// Members with a changed address.
+        /// Members whose address changed.
         moved: "moved",
         /// Leadership transfers.
         transfers: "leadership transfers",
-        /// Candidacies of transfer targets.
+        /// Campaigns started by the target of a leadership transfer.
         transferred: "campaigns by transfer targets",
     }
 }
 
 counts! {
-    /// Sessions and lock delays.
+    /// Counters for sessions and lock delays.
     Sessions {
         /// Sessions created.
         created: "created",
@@ -193,31 +194,32 @@ counts! {
 }
 
 counts! {
-    /// Lasting damage.
+    /// Counters for faults with a permanent effect.
     Damage {
         /// Disks wiped.
         wiped: "disks wiped",
-        /// Disks whose damage prevented a start.
+        /// Disks whose damage prevented the agent from starting.
         refused: "disks rejected",
         /// Servers that lost the end of their log and joined again.
         rejoined: "rejoined",
-        /// Damage without an effect.
+        /// Disk damage that had no effect.
         harmless: "harmless",
-        /// Damage to the last writes that nothing could tell, and that was therefore not done.
+        /// Skipped damage to the most recent writes. The simulator did not inject this damage, because no agent could
+        /// have detected it.
         unnoticed: "undetectable",
-        /// Disks that lost what they had confirmed.
+        /// Disks that lost writes after confirming them.
         lies: "disks lost synced writes",
-        /// Refused starts on a damaged disk.
+        /// Start attempts that failed because of a damaged disk.
         refused_starts: "refused starts",
         /// Hosts that returned at another address.
         moved: "moved",
         /// Agents that left the pool.
         left: "left",
-        /// Agents that died while they left, for good.
+        /// Agents that crashed while leaving and never restarted.
         died: "crashed while leaving",
         /// Times that all servers were replaced while the client agents were cut off.
         all_replaced: "all servers replaced",
-        /// Damage that was skipped because it could have taken a quorum.
+        /// Damage that was not injected because it could have destroyed the quorum.
         skipped: "skipped",
     }
 }
@@ -236,7 +238,7 @@ impl Stats {
         }
     }
 
-    /// Returns the counts of a workload's group, or none if no run had it.
+    /// Returns the workload counters in the group `title`, or an empty list if no run used that group.
     #[must_use]
     pub fn group(&self, title: &str) -> Counts {
         self.workloads.get(title).cloned().unwrap_or_default()

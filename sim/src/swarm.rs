@@ -1,4 +1,4 @@
-//! Many runs in parallel, and their summary.
+//! Runs many seeds in parallel and summarizes the results. Such a batch of runs is called a swarm.
 
 use std::ops::Range;
 use std::sync::Mutex;
@@ -11,15 +11,15 @@ use crate::scenario::{ScenarioName, Size};
 use crate::stats::Stats;
 use crate::violation::Violation;
 
-/// The finder of failures that only a comparison of runs reveals.
+/// The `found_by` value for determinism failures, which are detected by comparing repeated runs.
 pub(crate) const FINDER: &str = "swarm";
 
 /// Summary of many runs.
 #[derive(Debug, Default)]
 pub struct Summary {
-    /// Sum of their counts.
+    /// The counters of all runs, added together.
     pub stats: Stats,
-    /// Failed runs, by seed.
+    /// Reports of the failed runs, sorted by seed.
     pub failures: Vec<Report>,
 }
 
@@ -30,17 +30,18 @@ pub struct Options {
     pub seeds: Range<u64>,
     /// Number of parallel runs.
     pub jobs: usize,
-    /// Scenario of all runs.
+    /// The scenario to run.
     pub scenario: ScenarioName,
-    /// Size of clusters, in place of what the seed says.
+    /// Overrides for the cluster size. By default, the size is generated from the seed.
     pub size: Size,
-    /// Whether each seed is run three times, once without madsim if this build has it, to compare the traces.
+    /// Whether to run each seed three times and compare the traces. In a madsim build, one of the runs does not use
+    /// madsim.
     pub check_determinism: bool,
-    /// Number of failures after which no new run is started.
+    /// The failure limit. No new run starts once this many runs have failed.
     pub most_failures: usize,
 }
 
-/// Runs all seeds. Calls `on_done` after each, in the order of completion.
+/// Runs all seeds, and calls `on_done` as each run finishes.
 #[must_use]
 pub fn swarm(options: &Options, on_done: impl Fn(&Report) + Sync) -> Summary {
     run_seeds(options.seeds.clone(), options.jobs, options.most_failures, |seed| one(seed, options), on_done)
@@ -88,7 +89,7 @@ fn one(seed: u64, options: &Options) -> Report {
     if options.check_determinism { with_determinism(&plan, report) } else { report }
 }
 
-/// Repeats a run twice. A different trace becomes the failure of the report.
+/// Repeats the run twice. If a trace differs, records the mismatch as the report's failure.
 #[must_use]
 pub fn with_determinism(plan: &Plan, mut report: Report) -> Report {
     for kernel in [Kernel::default(), Kernel::Plain] {
@@ -99,7 +100,7 @@ pub fn with_determinism(plan: &Plan, mut report: Report) -> Report {
     report
 }
 
-/// Returns whether a repeated run equals the first one. If not, the difference becomes the failure of `report`.
+/// Returns whether the repeated run `again` matches `report`. If not, records the mismatch as the failure of `report`.
 pub(crate) fn compare(report: &mut Report, again: &Report, how: &str) -> bool {
     if again.trace == report.trace && again.failure == report.failure {
         return true;

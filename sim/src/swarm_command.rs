@@ -1,4 +1,4 @@
-//! The `swarm` command: runs many seeds, and prints the verdict before anything else.
+//! The `swarm` subcommand, which runs many seeds and prints the verdict, followed by the details of any failures.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -58,7 +58,7 @@ pub(crate) struct SwarmArgs {
     verbose: bool,
 }
 
-/// One scenario, or all of them.
+/// The scenarios selected by `--scenario`: either one or all.
 #[derive(Clone, Debug)]
 struct Scenarios(Vec<ScenarioName>);
 
@@ -154,7 +154,7 @@ fn run_seeds(args: &SwarmArgs, scenario: ScenarioName, jobs: usize) -> (Summary,
     (summary, begin.elapsed())
 }
 
-/// Returns why the seeds of a scenario do not pass, if they do not.
+/// Returns the reasons why the scenario failed, or an empty list if it passed.
 fn problems(args: &SwarmArgs, scenario: ScenarioName, summary: &Summary) -> Vec<String> {
     if !summary.failures.is_empty() {
         let seeds: Vec<String> = summary.failures.iter().map(|report| report.seed.to_string()).collect();
@@ -164,13 +164,14 @@ fn problems(args: &SwarmArgs, scenario: ScenarioName, summary: &Summary) -> Vec<
     if missing.is_empty() { Vec::new() } else { vec![format!("not exercised: {}", missing.join(", "))] }
 }
 
-/// Lists what no run of this process has reached so far, if `--all-reached` asks for it.
+/// Returns a message that lists the unreached coverage marks of this process. Returns `None` if all marks were reached
+/// or `--all-reached` is not set.
 fn coverage_gaps(args: &SwarmArgs) -> Option<String> {
     let missed = if args.all_reached { unreached() } else { Vec::new() };
     (!missed.is_empty()).then(|| format!("not reached by any seed:\n  {}", missed.join("\n  ")))
 }
 
-/// Reports the first failure of a swarm: as it was found, and then shrunk.
+/// Reports the first failure of a swarm, then shrinks its plan and reports the shrunk failure.
 fn report_first(args: &SwarmArgs, case: &Case, failure: &Failure) -> Result<(), String> {
     let picture = args.picture.as_deref();
     // The report and the picture come first, because the user may interrupt the shrinking.

@@ -5,10 +5,10 @@ use crate::plan::{KEYS, MAX_HOSTS, Mix, Plan};
 use crate::workload;
 
 impl Plan {
-    /// Checks a plan that was written by hand.
+    /// Validates the plan, which may have been written by hand.
     ///
     /// # Errors
-    /// If the plan is invalid. The sentence names the first mistake.
+    /// Returns a description of the first problem if the plan is invalid.
     pub fn check(&self) -> Result<(), String> {
         let servers = self.servers();
         if servers == 0 || servers > 7 {
@@ -56,12 +56,12 @@ impl Plan {
         workload::of(self)?;
         let access = workload::access::AccessPlan::of(self)?;
         if access.is_some() && (self.has("tokens") || self.has("operator")) {
-            return Err("`access` cannot be combined with the `tokens` or `operator` workload".to_owned());
+            return Err("the `access` workload cannot be combined with the `tokens` or `operator` workload".to_owned());
         }
         if let Some(key) =
             ["imports", "acl_records", "agent_tokens"].iter().find(|key| access.is_some() && self.has(key))
         {
-            return Err(format!("`access` cannot be combined with the `{key}` workload"));
+            return Err(format!("the `access` workload cannot be combined with the `{key}` workload"));
         }
         for other in self.wan.iter().flat_map(|wan| &wan.others) {
             if workload::access::AccessPlan::of(other)? != access {
@@ -80,7 +80,7 @@ impl Plan {
         self.faults.iter().try_for_each(|fault| fault.check(self.hosts.len(), &available))
     }
 
-    /// Returns the means that the cluster has to recover from faults.
+    /// Returns the prerequisites for faults that this plan provides, such as an operator or a gossip pool.
     pub(crate) fn available(&self) -> Vec<Needs> {
         let mut available = Vec::new();
         available.extend(self.has("operator").then_some(Needs::Operator));
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn every_fault_and_cluster_size_is_drawn() {
+    fn generated_plans_cover_every_fault_and_cluster_size() {
         let drawn = |scenario| (0..300).map(move |seed| Plan::draw(seed, scenario));
         let faults = |plan: Plan| plan.faults.into_iter().map(|fault| fault.fault.name()).collect::<Vec<_>>();
         let sizes: BTreeSet<usize> = drawn("kv").map(|plan| plan.hosts.len()).collect();
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_plan_is_refused_with_reason() {
+    fn invalid_plan_is_rejected_with_a_reason() {
         let mut plan = Plan::draw(1, "bench");
         plan.clients[0].host = 9;
         assert!(plan.check().unwrap_err().contains("host 9"));

@@ -1,11 +1,11 @@
 //! Typed violations: the rule that was broken, the objects involved, and a description.
 //!
-//! Shrinking compares [rules](Violation::rule), and the story of a failure selects events by [subjects](Subject). Neither
-//! reads the description, so rewording a message changes nothing else.
+//! Shrinking compares [rules](Violation::rule), and the failure summary selects events by [subject](Subject). Neither
+//! reads the description, so you can reword a message without changing their behavior.
 //!
-//! Checkers and workloads return `Result<(), String>`. A [`Violation`] converts to a `String` and back without loss: the
-//! string is the description followed by a line of JSON with the other fields. Callers may add text around that string. A
-//! string without that line becomes a violation whose rule is the name of the checker.
+//! Checkers and workloads return `Result<(), String>`. A [`Violation`] converts to a `String` and back without loss.
+//! The string holds the description, followed by a line of JSON with the other fields. Callers may add text around that
+//! string. If a string has no JSON line, the checker's name is used as the violation's rule.
 //!
 //! ```
 //! use lictor_sim::violation::{Subject, Violation};
@@ -27,7 +27,7 @@ use lictor_core::id::{CallId, Index, Term};
 use lictor_core::time::Instant;
 use serde::{Deserialize, Serialize};
 
-/// Start of the line that holds the typed fields in the string form of a violation.
+/// The prefix of the JSON line in a violation's string encoding. That line holds the typed fields.
 const MARKER: &str = "\n#violation ";
 
 /// A broken guarantee.
@@ -36,53 +36,59 @@ const MARKER: &str = "\n#violation ";
 pub struct Violation {
     /// Stable name of the rule, such as `raft/one-vote-per-term`.
     pub rule: String,
-    /// Objects involved, the most important first.
+    /// The objects involved, most important first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub subjects: Vec<Subject>,
-    /// Lines that the story shows among its events, each at its time.
+    /// Extra timestamped lines to show among the events in the failure summary.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lines: Vec<(Instant, String)>,
-    /// Description for people. The first line is the headline.
+    /// Human-readable description. The first line is the headline.
     #[serde(skip)]
     pub text: String,
 }
 
-/// An object involved in a violation. Each variant says what the story shows for it.
+/// An object involved in a violation. Subjects determine which events the failure summary shows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Subject {
-    /// A datacenter, numbered from 0. Events of other datacenters are left out.
+    /// A datacenter, numbered from 0. The summary omits events from other datacenters.
     Datacenter(usize),
-    /// A host, numbered from 0. The first two hosts are the suspects, whose part in the other subjects is shown.
+    /// A host, numbered from 0. The first two hosts among the subjects are the suspects. The summary looks for events
+    /// about the other subjects on these two hosts.
     Host(usize),
-    /// A raft server. It differs from its host once a host has been replaced. Reports contain the host instead.
+    /// A raft server. A server's number differs from its host's number if the host has been replaced. Reports convert
+    /// this subject to `Host`.
     Server(usize),
-    /// A term: its candidates, votes and leader.
+    /// A raft term. The summary shows the term's candidates, votes and leader.
     Term(Term),
-    /// A log entry: who committed it, who stored it and who truncated it.
+    /// A log entry. The summary shows which hosts committed, stored and truncated the entry.
     Entry(Index),
-    /// A log entry that the first suspect has applied: the moment at which that host committed it.
+    /// A log entry that was applied by the first host among the subjects. The summary shows when that host committed
+    /// the entry.
     Applied(Index),
-    /// A log entry that must not exist: the moments at which it was first appended and committed.
+    /// A log entry that should not exist. The summary shows when the entry was first appended and committed.
     Duplicate(Index),
-    /// The last disk writes of the first suspect.
+    /// The disk of the first host among the subjects. The summary shows its most recent writes.
     Disk,
-    /// The last snapshots that the suspects took, sent or installed.
+    /// The snapshots of the first two hosts among the subjects. The summary shows the most recent snapshots that these
+    /// hosts took, sent or installed.
     Snapshot,
-    /// A session ID: its creation, last renewal and end.
+    /// A session ID. The summary shows the session's creation, last renewal and end.
     Session(String),
-    /// A token's secret or accessor ID: the first and last calls that mention it.
+    /// A token's secret or accessor ID. The summary shows the first and last calls that mention the token.
     Token(String),
-    /// A key: the first and last calls that mention it.
+    /// A key. The summary shows the first and last calls that mention the key.
     Key(String),
-    /// The name or ID of another object, such as a node or a service: the first and last calls that mention it.
+    /// The name or ID of any other object, such as a node or a service. The summary shows the first and last calls that
+    /// mention the object.
     Name(String),
-    /// A call: its answer, or its start if it has none.
+    /// A call. The summary shows its response, or its start if it was never answered.
     Call(CallId),
-    /// A numbered value of the key-value clients: the call and the messages that carry it.
+    /// The number of a value written by a key-value client. The summary shows the call and the messages that carry the
+    /// value.
     Write(u64),
-    /// A source location. Panics at different locations are different failures.
+    /// A source location. Panics at different locations count as different failures.
     Code(String),
 }
 
@@ -125,17 +131,19 @@ impl Violation {
         self
     }
 
-    /// Adds a line to the story at time `at`. The line is shown as written, so it can contain real keys and values.
+    /// Adds a line to the failure summary at time `at`. The line is shown verbatim, so it can contain real keys and
+    /// values.
     #[must_use]
     pub fn with_line(mut self, at: Instant, line: impl Into<String>) -> Self {
         self.lines.push((at, line.into()));
         self
     }
 
-    /// Recovers a violation from the error of a check. A plain string gets `default_rule` and no subjects.
+    /// Decodes a violation from a checker's error string. A plain string gets `default_rule` and no subjects.
     ///
-    /// If `error` contains several violations, the innermost one provides the rule, and all provide subjects and lines. A
-    /// caller that only adds subjects to another error uses the empty rule.
+    /// If `error` contains several nested violations, the innermost violation supplies the rule. The subjects and lines
+    /// of all violations are merged. To add subjects to another error, wrap that error in a violation with an empty
+    /// rule.
     #[must_use]
     pub fn decode(error: &str, default_rule: &str) -> Self {
         let (mut text, mut rest, mut found) = (String::new(), error, None::<Self>);
@@ -190,7 +198,7 @@ impl fmt::Display for Violation {
 
 impl std::error::Error for Violation {}
 
-/// Encodes a violation as the error of a check. [`Violation::decode`] is the inverse.
+/// Encodes a violation as a checker's error string. [`Violation::decode`] is the inverse.
 impl From<Violation> for String {
     fn from(violation: Violation) -> Self {
         let fields = serde_json::to_string(&violation).expect("a violation should serialize to JSON");
@@ -198,7 +206,8 @@ impl From<Violation> for String {
     }
 }
 
-/// Builds the error of a check from a rule name, a list of [subjects](crate::violation::Subject) and a format string.
+/// Builds a checker's error string from a rule name, a list of [subjects](crate::violation::Subject) and a format
+/// string.
 ///
 /// The variants of `Subject` are in scope inside the list.
 #[macro_export]

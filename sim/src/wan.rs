@@ -1,10 +1,12 @@
-//! Several datacenters: a [`World`] for each, with all its workloads, faults and checkers, and the network between them.
+//! Simulation of several datacenters. Each datacenter is a [`World`] with its own workloads, faults and checkers, and
+//! this module provides the network between them.
 //!
-//! Some operations of each datacenter's clients go through agents of the others. They are part of the same history, so what a server
-//! elsewhere makes of them is held to the same order. No datacenter ends before all have converged, and their servers see each other.
+//! Clients send some of their operations through agents in other datacenters. These operations belong to the same
+//! history as local ones, so they must satisfy the same ordering guarantees. The run ends only after all datacenters
+//! have converged and their servers see each other.
 //!
-//! Now and then, a newcomer takes the name of a datacenter that all others know. None of them may ever call it, whatever
-//! happens to them.
+//! Some runs add a `Newcomer`: a server that claims the name of an existing datacenter. All other datacenters already
+//! know the real datacenter by then. No server may ever send a request to the newcomer, regardless of faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -21,7 +23,7 @@ use crate::event_log::name;
 use crate::event_log::text::span;
 use crate::event_log::{Event, Kind, Part, Recording};
 use crate::kernel::World;
-use crate::kernel::abroad::{
+use crate::kernel::remote::{
     Destination, Parcel, REFUSED_AFTER, TIME_TO_MEET, datacenter_at, datacenter_name, outer_ip,
 };
 use crate::kernel::rng::{RngExt as _, Stream, stream};
@@ -31,11 +33,12 @@ pub use crate::plan::{Cut, WanPlan};
 use crate::workload::access::Board;
 use crate::{require, violation};
 
-/// Interval of the checks across datacenters.
+/// Interval between cross-datacenter checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl WanPlan {
-    /// Draws the network between datacenters with these plans, the first of which is not among the others.
+    /// Generates a random network between the datacenters. `others` holds the plans of all datacenters except the
+    /// first.
     pub(crate) fn draw(rng: &mut Rng, fault_ms: u64, others: Vec<Plan>) -> Self {
         let latency = *rng.pick(&[10, 50, 100, 250]);
         let datacenters = others.len() as u64 + 1;
@@ -52,13 +55,13 @@ impl WanPlan {
         Self { others, latency_ms: (latency / 2, latency), loss_ppm: *rng.pick(&[0, 1_000, 20_000]), cuts }
     }
 
-    /// Returns the cuts that have begun by `now`, as events. None lasts beyond `healed`.
+    /// Returns an event for each link cut that has started by `now`. All cuts end by `healed`.
     pub(crate) fn cuts_until(&self, now: Instant, healed: Instant) -> Recording {
         let event = |cut: &Cut| {
             let at = Instant::from_millis(cut.at_ms);
             let until = (at + Duration::from_millis(cut.ms)).min(healed);
             let (from, to) = (datacenter_name(cut.from), datacenter_name(cut.to));
-            let text = format!("messages from {from} to {to} are blocked, for {}", span(until.since(at)));
+            let text = format!("messages from {from} to {to} are blocked for {}", span(until.since(at)));
             Event { at, datacenter: None, hosts: Vec::new(), kind: Kind::Fault { until }, part: Part::None, text }
         };
         let events = self.cuts.iter().map(event).filter(|event| event.at <= now && event.at < healed).collect();
@@ -66,20 +69,22 @@ impl WanPlan {
     }
 }
 
-/// All datacenters.
+/// The simulated datacenters and the network between them.
 #[derive(Debug)]
 pub(crate) struct Datacenters {
     plan: WanPlan,
     pub(crate) worlds: Vec<World>,
     rng: Rng,
-    /// The datacenter whose name is to be taken, once all others know it.
+    /// The datacenter that will have its name claimed by the newcomer. The newcomer starts once all other datacenters
+    /// know this datacenter.
     taken_name: Option<usize>,
-    /// Who has taken it. It has the number after the last datacenter's.
+    /// The server that has claimed an existing datacenter's name. Its datacenter number is `worlds.len()`.
     newcomer: Option<Newcomer>,
     pub(crate) now: Instant,
-    /// When all faults have ended, in all datacenters.
+    /// The time by which all faults in all datacenters have ended.
     pub(crate) healed: Instant,
-    /// Since when all datacenters are done but for each other.
+    /// The time at which the last datacenter finished its local work. After that time, only the cross-datacenter checks
+    /// remain.
     done_since: Option<Instant>,
     next_check: Instant,
 }
@@ -110,28 +115,28 @@ impl Datacenters {
     pub(crate) fn begin(&mut self) -> CheckOutcome {
         self.update_directory();
         for number in 0..self.worlds.len() {
-            self.worlds[number].begin().map_err(|why| named(number, &why))?;
+            self.worlds[number].begin().map_err(|why| with_datacenter(number, &why))?;
             self.route(number)?;
         }
         Ok(())
     }
 
-    /// Returns the datacenter in which something happens next, and when.
+    /// Returns the time of the next event and the number of the datacenter in which it occurs.
     pub(crate) fn next(&self) -> Option<(Instant, usize)> {
         let next = self.worlds.iter().enumerate().filter_map(|(number, world)| Some((world.next()?, number))).min()?;
-        // It has something to do for ever, and does not keep the others.
+        // The newcomer always has a pending timeout, so it must not keep the run alive on its own.
         let newcomers = self.newcomer.as_ref().and_then(Newcomer::next).map(|at| (at.max(self.now), self.worlds.len()));
         Some(newcomers.map_or(next, |at| next.min(at)))
     }
 
-    /// Carries out the next event of a datacenter.
+    /// Processes the next event of datacenter `number`.
     pub(crate) fn step(&mut self, at: Instant, number: usize) -> CheckOutcome {
         self.now = at;
         if number == self.worlds.len() {
             self.run_newcomer();
             return Ok(());
         }
-        self.worlds[number].step().map_err(|why| named(number, &why))?;
+        self.worlds[number].step().map_err(|why| with_datacenter(number, &why))?;
         self.route(number)?;
         if self.next_check <= self.now {
             self.next_check = self.now + CHECK_INTERVAL;
@@ -143,19 +148,20 @@ impl Datacenters {
         Ok(())
     }
 
-    /// Tells all datacenters where the servers are.
+    /// Gives every datacenter the current addresses of all servers.
     fn update_directory(&mut self) {
         let directory: Arc<Vec<Vec<_>>> =
             Arc::new(self.worlds.iter().map(|world| world.outer_addresses().collect()).collect());
-        for abroad in self.worlds.iter_mut().filter_map(World::abroad_mut) {
-            abroad.directory = Arc::clone(&directory);
+        for remote in self.worlds.iter_mut().filter_map(World::remote_mut) {
+            remote.directory = Arc::clone(&directory);
         }
     }
 
-    /// Starts a newcomer under the name of a datacenter, once all servers of the others know that by its ID and would after a restart.
+    /// Starts a newcomer that claims a datacenter's name. Does nothing until the real datacenter's ID is on the disks
+    /// of all servers in the other datacenters.
     fn maybe_take_name(&mut self) {
-        for abroad in self.worlds.iter_mut().filter_map(World::abroad_mut) {
-            self.taken_name = abroad.taken_name.take().or(self.taken_name);
+        for remote in self.worlds.iter_mut().filter_map(World::remote_mut) {
+            self.taken_name = remote.taken_name.take().or(self.taken_name);
         }
         let Some(of) = self.taken_name.filter(|of| *of < self.worlds.len() && self.newcomer.is_none()) else { return };
         let name = datacenter_name(of);
@@ -177,7 +183,7 @@ impl Datacenters {
         self.taken_name = None;
     }
 
-    /// Lets the newcomer do what is due. No link to it is ever cut.
+    /// Processes the newcomer's due events and delivers its messages. Links to the newcomer are never cut.
     fn run_newcomer(&mut self) {
         let Some(newcomer) = &mut self.newcomer else { return };
         let (from, (_, address)) = (self.worlds.len(), newcomer.identity());
@@ -190,8 +196,8 @@ impl Datacenters {
         }
     }
 
-    /// Has something reach the newcomer. That may be gossip, but no call.
-    fn tell_newcomer(&mut self, from: usize, parcel: Parcel) -> CheckOutcome {
+    /// Delivers a parcel to the newcomer. Gossip is allowed, but a request from a server is a violation.
+    fn deliver_to_newcomer(&mut self, from: usize, parcel: Parcel) -> CheckOutcome {
         let at = self.now + self.rng.micros(self.latency());
         let Some(newcomer) = &mut self.newcomer else { return Ok(()) };
         let received = match parcel {
@@ -199,10 +205,12 @@ impl Datacenters {
                 Received::Datagram { from, bytes }
             }
             Parcel::Gossip { from, transmit: Transmit::Stream { bytes, .. }, .. } => Received::Stream { from, bytes },
-            Parcel::Unreachable { to, .. } => Received::Unreachable { to, reason: "nobody is there".to_owned() },
+            Parcel::Unreachable { to, .. } => {
+                Received::Unreachable { to, reason: "no host is listening at that address".to_owned() }
+            }
             Parcel::Message { .. } => {
                 let (name, _) = newcomer.identity();
-                return Err(named(
+                return Err(with_datacenter(
                     from,
                     &format!(
                         "a server sent a request to {name}, which falsely claims to belong to an existing datacenter"
@@ -215,17 +223,17 @@ impl Datacenters {
         Ok(())
     }
 
-    /// Range of the time in microseconds that anything takes from one datacenter to another.
+    /// Returns the minimum and maximum latency between datacenters, in microseconds.
     fn latency(&self) -> (u64, u64) {
         let (low, high) = self.plan.latency_ms;
         (low * 1_000, high * 1_000)
     }
 
-    /// Carries what a datacenter has sent to where it goes.
+    /// Delivers the parcels that datacenter `from` has sent, subject to latency, loss and link cuts.
     fn route(&mut self, from: usize) -> CheckOutcome {
         for (to, parcel) in self.worlds[from].take_parcels() {
             let (to, is_network) = match to {
-                // Clients stand beside the agent that they use.
+                // A client runs next to the agent that it uses, so its traffic does not cross the WAN.
                 Destination::Datacenter(to) => (to, false),
                 Destination::Address(address) => match datacenter_at(address) {
                     Some(to) if to <= self.worlds.len() => (to, true),
@@ -233,7 +241,7 @@ impl Datacenters {
                 },
             };
             if to == self.worlds.len() {
-                self.tell_newcomer(from, parcel)?;
+                self.deliver_to_newcomer(from, parcel)?;
                 continue;
             }
             if !is_network || to == from {
@@ -267,7 +275,7 @@ impl Datacenters {
                 && self.plan.cuts.iter().any(|cut| (cut.from, cut.to) == (from, to) && is_now(cut))
     }
 
-    /// Lets the drills of access control begin once all datacenters have converged, and all servers see each other.
+    /// Allows the access control drills to start once all datacenters have converged and all servers see each other.
     fn maybe_begin_drills(&self) {
         let mut board = self.worlds[0].record.shared.lock::<Board>();
         if !board.is_calm && board.converged.len() == self.worlds.len() {
@@ -275,7 +283,7 @@ impl Datacenters {
         }
     }
 
-    /// Lets all datacenters end once each is done, and all servers see each other.
+    /// Allows the run to end once every datacenter is done and all servers see each other.
     fn check_all(&mut self) -> CheckOutcome {
         if !self.worlds.iter().all(World::is_done) {
             return Ok(());
@@ -291,13 +299,14 @@ impl Datacenters {
             );
             return Ok(());
         }
-        for abroad in self.worlds.iter_mut().filter_map(World::abroad_mut) {
-            abroad.is_released = true;
+        for remote in self.worlds.iter_mut().filter_map(World::remote_mut) {
+            remote.is_released = true;
         }
         Ok(())
     }
 
-    /// Checks that all servers see each other at their addresses, and no others, and call those of each other datacenter.
+    /// Checks that every server sees exactly the expected WAN members, at the expected addresses. Also checks that
+    /// every server routes requests for a remote datacenter to that datacenter's servers.
     fn check_pool(&self) -> CheckOutcome {
         require!(
             self.taken_name.is_none(),
@@ -357,9 +366,9 @@ impl Datacenters {
         Ok(())
     }
 
-    /// Checks that no agent still has a call of a client, though all clients have stopped.
+    /// Checks that no agent still holds a blocking query after all clients have stopped.
     fn check_calls(&self) -> CheckOutcome {
-        // With access control, agents keep blocked queries of their own for token replication and cached answers.
+        // With access control, agents run their own blocking queries to replicate tokens and refresh caches.
         for (number, world) in self.worlds.iter().enumerate().filter(|(_, world)| !world.plan.has_access_control()) {
             for (host, agent) in world.agents() {
                 let (blocked, _) = agent.open_calls();
@@ -377,7 +386,7 @@ impl Datacenters {
     }
 }
 
-/// Names the datacenter in which something was found.
-fn named(number: usize, why: &str) -> String {
+/// Adds the datacenter to a violation's description and subjects.
+fn with_datacenter(number: usize, why: &str) -> String {
     violation!("", [Datacenter(number)], "{}: {why}", datacenter_name(number))
 }

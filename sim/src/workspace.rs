@@ -1,9 +1,10 @@
-//! Runs git, Cargo and other programs for the commands that build the workspace again: `mutants`, `sample` and `coverage`.
+//! Helpers that run git, Cargo and other programs. They serve the subcommands that rebuild the workspace: `mutants`,
+//! `sample` and `coverage`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Returns the root of the Lictor checkout around the current folder.
+/// Returns the root of the Lictor checkout that contains the current directory.
 pub(crate) fn root() -> Result<PathBuf, String> {
     let root = PathBuf::from(output(Command::new("git").args(["rev-parse", "--show-toplevel"]))?.trim_end());
     if root.join("sim/mutants").is_dir() {
@@ -13,14 +14,14 @@ pub(crate) fn root() -> Result<PathBuf, String> {
     }
 }
 
-/// Returns a Cargo command for the workspace in `root` that builds in `target`.
+/// Returns a Cargo command for the workspace in `root`. The command uses `target` as its target directory.
 pub(crate) fn cargo(root: &Path, target: &Path) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(root).env("CARGO_TARGET_DIR", target);
     command
 }
 
-/// Runs a command and returns its standard output. If the command fails, the error is its standard error.
+/// Runs a command and returns its standard output. If the command fails, returns its standard error as the error.
 pub(crate) fn output(command: &mut Command) -> Result<String, String> {
     let program = command.get_program().to_string_lossy().into_owned();
     let output = command.output().map_err(|why| format!("cannot run {program}: {why}"))?;
@@ -37,7 +38,7 @@ pub(crate) fn processors() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Returns the processor time that this process has used, in seconds.
+/// Returns the CPU time that this process has used, in seconds.
 pub(crate) fn processor_seconds() -> f64 {
     let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     used.tv_sec as f64 + used.tv_nsec as f64 / 1e9

@@ -1,4 +1,4 @@
-//! A run is a function of its plan and the code, and nothing else.
+//! Tests that a simulation run depends only on its plan and the code.
 
 use lictor_sim::coverage::missing;
 use lictor_sim::run::{Kernel, run};
@@ -7,7 +7,7 @@ use lictor_sim::stats::Stats;
 use lictor_sim::swarm::{Options, swarm};
 use lictor_sim::{Plan, Simulation};
 
-/// Asserts that the same seed is the same run on each kernel, and repeated.
+/// Asserts that each seed produces the same run when repeated, and on every kernel.
 fn assert_deterministic(scenario: &str, seeds: &[u64]) {
     for seed in seeds {
         let plan = Plan::draw(*seed, scenario);
@@ -49,21 +49,21 @@ fn run_is_independent_of_threads_and_event_log() {
 }
 
 #[test]
-fn different_seeds_are_different_runs() {
+fn different_seeds_produce_different_runs() {
     let trace = |seed| run(&Plan::draw(seed, "kv"), Kernel::Plain, false).trace;
     assert_ne!(trace(1), trace(2));
 }
 
 #[test]
-fn plan_from_json_is_the_same_run() {
+fn plan_survives_a_json_round_trip() {
     let plan = Plan::draw(5, "kv");
     let text = serde_json::to_string(&plan).expect("a plan is plain data");
     let read: Plan = serde_json::from_str(&text).expect("what was printed can be read");
     assert_eq!(run(&plan, Kernel::Plain, false).trace, run(&read, Kernel::Plain, false).trace);
 }
 
-/// What all seeds of a scenario must exercise, `lictor-sim swarm --all-exercised` checks: a debug build takes ten times as
-/// long.
+/// Runs only a few seeds, because a debug build is ten times slower. `lictor-sim swarm --all-exercised` checks the full
+/// coverage of each scenario.
 #[test]
 fn some_seeds_of_each_scenario_pass() {
     for scenario in ["kv", "members", "cluster", "locks", "exec", "acl", "wan"] {
@@ -78,7 +78,7 @@ fn some_seeds_of_each_scenario_pass() {
 }
 
 #[test]
-fn what_was_not_exercised_is_named() {
+fn coverage_report_lists_unexercised_features() {
     let summary = Stats::default();
     let missing = missing("members".parse().expect("there is such a scenario"), &summary);
     assert!(missing.contains(&"clients: wakes".to_owned()), "{missing:?}");

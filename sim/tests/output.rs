@@ -1,20 +1,20 @@
-//! What the command does if nobody reads on, or its output has no room.
+//! Tests how `lictor-sim` behaves when its standard output is closed or full.
 
 use std::fs::File;
 use std::process::{Command, Stdio};
 
-// Resets the signal handling that the tests have inherited, before they start any process.
+// Linking this crate resets the inherited signal handling before the tests start any process.
 use lictor_tests as _;
 
 fn printing() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_lictor-sim"));
-    // More than a pipe holds.
+    // This prints more than fits in a pipe's buffer.
     command.args(["run", "--seed", "1", "-vv"]).stderr(Stdio::piped());
     command
 }
 
 #[test]
-fn a_reader_that_goes_is_no_failure() {
+fn closed_stdout_is_not_an_error() {
     let mut child = printing().stdout(Stdio::piped()).spawn().expect("the binary runs");
     drop(child.stdout.take());
     let output = child.wait_with_output().expect("it ends");

@@ -1,4 +1,4 @@
-//! Increments a counter while it holds a lock. It has two bugs, which `lictor-sim test` finds.
+//! A worker that increments a counter while it holds a lock. It has two bugs, which `lictor-sim test` finds.
 
 use std::error::Error;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Increments a counter while it holds a lock, and copes with errors, pauses and lost sessions.
+//! A worker that increments a counter while it holds a lock, and correctly handles errors, pauses and lost sessions.
 
 use std::error::Error;
 use std::time::Duration;
@@ -16,7 +16,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// Waits for the lock, and counts until the lock is lost or a request fails.
+/// Acquires the lock, and increments the counter until the lock is lost or a request fails.
 async fn lead(client: &Client) -> Result<(), Box<dyn Error>> {
     let guard = client.lock("job/leader").acquire().await?;
     while !guard.is_lost() {

@@ -1,5 +1,6 @@
-//! Budgets: what an agent may do in a calm cluster. A cluster that writes, syncs, sends or computes without end may still
-//! answer every client, and is broken all the same.
+//! Checks that agents stay within a work budget while there are no faults.
+//!
+//! A cluster that writes, syncs, sends or computes endlessly is broken, even if it still answers every client.
 
 use lictor_core::time::{Duration, Instant};
 
@@ -10,37 +11,39 @@ use crate::kernel::{Phase, World};
 use crate::plan::Plan;
 use crate::require;
 
-/// What all hosts had done at a time, and what clients had asked for.
+/// A measurement at one point in time. It holds the total work of each host and the total client load so far.
 #[derive(Debug)]
-struct Account {
+struct Totals {
     at: Instant,
     hosts: Vec<Work>,
-    /// Committed entries.
+    /// Number of committed entries.
     changes: u64,
     calls: u64,
 }
 
-/// Least time between two accounts that are compared.
+/// The minimum length of a measurement window. Two measurements are compared only if they are at least this far apart.
 const WINDOW: Duration = Duration::from_secs(2);
 
-/// Compares what hosts do without faults with what there is to do.
+/// A checker that compares each host's work with the client load. It considers only fault-free periods.
 #[derive(Debug)]
 pub(crate) struct Budget {
-    last: Option<Account>,
-    /// Most messages of a host in each second, apart from what calls and changes cause.
+    last: Option<Totals>,
+    /// The maximum number of messages that one host may send per second, excluding messages caused by calls and
+    /// changes.
     messages: u64,
 }
 
 impl Budget {
     pub(super) fn new(plan: &Plan) -> Self {
         let hosts = plan.hosts.len() as u64;
-        // A leader sends every follower 50 heartbeats a second at the smallest multiplier, and each is answered.
+        // With the smallest multiplier, a leader sends each follower 50 heartbeats per second, and each gets a
+        // response.
         let heartbeats = 100 / u64::from(plan.raft_multiplier.max(1)) * plan.servers() as u64;
         Self { last: None, messages: heartbeats * 2 + hosts * 20 + 200 }
     }
 
-    /// Compares what was done between two accounts with the budget.
-    fn check(&self, since: &Account, now: &Account) -> CheckOutcome {
+    /// Checks that the work done between two measurements is within the budget.
+    fn check(&self, since: &Totals, now: &Totals) -> CheckOutcome {
         let seconds = now.at.since(since.at).as_secs() + 1;
         let (changes, calls) = (now.changes - since.changes, now.calls - since.calls);
         let hosts = now.hosts.len() as u64;
@@ -71,7 +74,7 @@ impl Budget {
 
 impl Checker for Budget {
     fn check_calm(&mut self, world: &mut World) -> CheckOutcome {
-        // At first, hosts that were away catch up.
+        // Skip the settling time, during which hosts that were down or partitioned catch up.
         let is_settled = match world.phase() {
             Phase::Liveness { since } => world.now() >= since + world.settling_time(),
             Phase::Probing { .. } | Phase::Converging { .. } => true,
@@ -80,7 +83,7 @@ impl Checker for Budget {
         if !is_settled {
             return Ok(());
         }
-        let account = Account {
+        let account = Totals {
             at: world.now(),
             hosts: world.hosts.iter().map(|host| host.work).collect(),
             changes: world.record.raft.commit().0,

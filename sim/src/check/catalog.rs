@@ -1,5 +1,5 @@
-//! The catalog after recovery. It must agree with gossip and with every agent's registrations, and contain no other
-//! node except failed ones.
+//! Checks the catalog after the cluster has recovered. The catalog must agree with gossip and with every agent's
+//! registrations. Any catalog node without a running agent must be marked as failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,8 @@ use super::{CheckOutcome, Checker};
 use crate::kernel::World;
 use crate::{require, violation};
 
-/// Checks in the end that the catalog agrees with gossip and the agents, and that raft's members are the servers.
+/// A checker that runs once, when the simulation ends. It compares the catalog with gossip and with the agents'
+/// registrations. It also compares the raft configuration with the existing servers.
 #[derive(Debug)]
 pub(crate) struct Catalog;
 
@@ -38,7 +39,8 @@ impl Checker for Catalog {
     }
 }
 
-/// Checks that raft's members are the existing servers, each at its address and with a vote.
+/// Checks that the raft configuration contains exactly the existing servers. Each server must be a voter and have its
+/// current address.
 fn members_are_the_servers(world: &World) -> CheckOutcome {
     let Some(members) = world.record.raft.members() else {
         return Err(violation!("raft/members-known", [], "no raft configuration has been committed"));
@@ -63,7 +65,7 @@ fn members_are_the_servers(world: &World) -> CheckOutcome {
     Ok(())
 }
 
-/// Indexes that were last returned for each query, with the index of the store.
+/// The last indexes that each query returned. The store's index at that time is also recorded.
 #[derive(Debug, Default)]
 pub(crate) struct Indexes {
     seen: Vec<(Request, Seen)>,
@@ -77,8 +79,8 @@ struct Seen {
 }
 
 impl Indexes {
-    /// Checks that no index goes back as the store advances, whatever was deleted: neither the one that clients
-    /// receive, nor the one that wakes blocked queries.
+    /// Checks that query indexes never decrease as the store advances, even after deletions. This applies both to the
+    /// index returned to clients and to the index that wakes blocking queries.
     pub(crate) fn never_go_back(&mut self, store: &Store, node: &str, services: &[&str]) -> CheckOutcome {
         let read = || ReadOptions { consistency: Consistency::Stale, index: Index(0), wait: None };
         let filter = catalog::Filter::default;
@@ -102,10 +104,10 @@ impl Indexes {
             questions.push(catalog::Request::Service { name, tag: None, filter: filter(), read: read() }.into());
             questions.push(health::Request::Checks { service, filter: filter(), read: read() }.into());
         }
-        questions.iter().try_for_each(|question| self.goes_on(store, question))
+        questions.iter().try_for_each(|question| self.check_query(store, question))
     }
 
-    fn goes_on(&mut self, store: &Store, question: &Request) -> CheckOutcome {
+    fn check_query(&mut self, store: &Store, question: &Request) -> CheckOutcome {
         let answer = StoreQuery::of(question).and_then(|question| store.read(question));
         let Some(QueryResult { index, changed, .. }) = answer else {
             return Err(violation!("catalog/answers", [], "the store returned no result for {question:?}"));
@@ -225,12 +227,12 @@ pub(super) fn checks_agree(store: &Store, name: &str, local: &Registrations) -> 
     Ok(())
 }
 
-/// Returns whether the workloads of access control have registered a node without an agent.
+/// Returns whether `node` is an external node. The access control workloads register such nodes, which have no agent.
 fn is_external(node: &str) -> bool {
     node.to_lowercase().starts_with(EXTERNAL)
 }
 
-/// Checks that all other nodes belong to failed agents. Agents that left are not in the catalog.
+/// Checks that every node without a running agent is marked as failed. Agents that left must not be in the catalog.
 fn no_other_nodes(store: &Store, agents: &[(&Config, &Agent)]) -> CheckOutcome {
     let names: BTreeSet<&str> = agents.iter().map(|(config, _)| config.name.as_str()).collect();
     for node in store.nodes().filter(|node| !names.contains(node.name.as_str()) && !is_external(&node.name)) {
@@ -257,8 +259,8 @@ fn no_other_nodes(store: &Store, agents: &[(&Config, &Agent)]) -> CheckOutcome {
     Ok(())
 }
 
-/// Returns the services of an agent that count as healthy: neither they nor their node are in maintenance, and all
-/// their checks are passing.
+/// Returns the IDs of an agent's healthy services. A service is healthy if all of its checks and its node's checks are
+/// passing. A service in maintenance mode is therefore not healthy.
 fn passing_of(local: &Registrations) -> impl Iterator<Item = String> {
     let fails = |service: &str| {
         local
@@ -268,7 +270,7 @@ fn passing_of(local: &Registrations) -> impl Iterator<Item = String> {
     local.services().map(|service| service.id.clone()).filter(move |id| !fails(id))
 }
 
-/// Checks that a query for healthy services returns exactly these.
+/// Checks that queries for healthy services return exactly the instances in `expected`.
 fn passing_services_match(store: &Store, expected: &BTreeSet<(String, String)>) -> CheckOutcome {
     let names: BTreeSet<String> = store
         .nodes()

@@ -1,4 +1,5 @@
-//! A follower whose link is faster than the writers catches up, and does not loop on snapshots.
+//! Checks that a follower catches up if its bandwidth exceeds the write rate. Such a follower must not keep needing new
+//! snapshots.
 
 use std::collections::BTreeMap;
 
@@ -12,21 +13,22 @@ use crate::fault::routine::Bandwidth;
 use crate::kernel::World;
 use crate::require;
 
-/// Most snapshots that one leader sends such a follower.
-const MOST_SNAPSHOTS: u32 = 2;
+/// Maximum number of snapshots that one leader may send to a follower with enough bandwidth.
+const MAX_SNAPSHOTS: u32 = 2;
 
-/// Time in which the follower has all but the latest entries.
+/// The deadline for a follower to catch up. The follower may still lack the latest entries, which are in transit.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(35);
 
-/// Number of entries that may be on their way to a follower that has caught up.
+/// The lag that is allowed for a follower that has caught up. This many entries may still be in transit.
 const IN_TRANSIT: u64 = 30;
 
-/// Watches followers behind a slow link.
+/// A checker for followers on a slow link.
 #[derive(Debug)]
 pub(crate) struct CatchUp {
-    /// Bytes per second that the load writes.
+    /// The workload's write rate, in bytes per second.
     write_rate: u64,
-    /// For each host, the last start of its agent or of a term, and the snapshots that it was sent since.
+    /// The catch-up progress of each host: the start time, and the number of snapshots sent to the host since then.
+    /// Progress is reset when the host's agent starts or a leader is elected.
     progress: BTreeMap<usize, (Instant, u32)>,
 }
 
@@ -35,9 +37,10 @@ impl CatchUp {
         Self { write_rate, progress: BTreeMap::new() }
     }
 
-    /// Returns whether a host's link is the only trouble, and has room for the load and the messages around it.
+    /// Returns whether the host is expected to catch up. The bandwidth limit must be the only fault, and the bandwidth
+    /// must cover the load plus protocol overhead.
     fn is_fast_enough(&self, world: &World, host: usize) -> bool {
-        // The clients of access control write at a rate that the plan does not give.
+        // The access control clients write at a rate that the plan does not specify.
         world.net.bandwidth(host).is_some_and(|rate| rate >= self.write_rate * 2)
             && world.sole_fault(Bandwidth::KIND.name).is_some()
             && !world.plan.has(crate::plan::ACCESS_KEY)
@@ -61,7 +64,7 @@ impl Checker for CatchUp {
                 let (_, sent) = self.progress.entry(host).or_default();
                 *sent += 1;
                 require!(
-                    *sent <= MOST_SNAPSHOTS,
+                    *sent <= MAX_SNAPSHOTS,
                     "catch-up/one-snapshot",
                     [Host(host), Snapshot],
                     "{} needed {sent} snapshots to catch up, although its bandwidth exceeds the cluster's write rate",

@@ -1,5 +1,9 @@
-//! What a reader of a change stream must hold. The expected states are the raw rows of a store that replays the committed log.
-//! Selection and permissions are applied here, without any code of the stream.
+//! Checks the state held by each reader of a change stream.
+//!
+//! This module replays the committed log into a store, and derives the expected states from that store's raw rows. It
+//! applies selectors and permissions itself, so it shares no code with the stream.
+
+mod batches;
 
 use std::collections::BTreeMap;
 
@@ -8,13 +12,14 @@ use lictor_client::changes::{Mirror, Update, UpdateKind};
 use lictor_core::api::snapshot::Step;
 use lictor_core::id::Index;
 use lictor_core::protocol::Protocol;
-use lictor_core::store::{Command, Store};
+use lictor_core::store::{Command, Store, kv};
 use lictor_core::time::Instant;
 use serde::{Deserialize, Serialize};
 
 use super::CheckOutcome;
 use crate::kernel::World;
 use crate::{require, violation};
+pub(crate) use batches::{Batches, Resumed};
 
 /// The keys, prefixes and services that a reader follows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,7 +29,7 @@ pub(crate) struct Selectors {
     pub(crate) services: Vec<String>,
 }
 
-/// The read permissions of a token: a prefix for each resource, and one denied key.
+/// The read permissions of a token. The token may read one prefix of each resource type, except for one denied key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Permissions {
     keys: &'static str,
@@ -33,7 +38,7 @@ pub(crate) struct Permissions {
     nodes: &'static str,
 }
 
-/// The permissions that readers get. The first ones hide nothing.
+/// The permission sets assigned to readers. The first set hides nothing.
 pub(crate) const PERMISSIONS: [Permissions; 5] = [
     Permissions { keys: "", denied_key: "unused", services: "", nodes: "" },
     Permissions { keys: "fed/a/", denied_key: "unused", services: "", nodes: "" },
@@ -54,7 +59,8 @@ impl Permissions {
     }
 }
 
-/// Keys and service instances, in a form that the store and a mirror have in common.
+/// A set of keys and service instances. This common form makes it possible to compare the store with a reader's local
+/// mirror.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct State {
     /// The value, flags, create index and modify index of each key.
@@ -67,7 +73,7 @@ struct State {
 struct Instance {
     node_address: String,
     port: i64,
-    /// The status of each check of the instance and of its node.
+    /// The status of each check on the instance or on the instance's node.
     checks: BTreeMap<String, String>,
 }
 
@@ -127,6 +133,10 @@ struct Version {
     store: Store,
     is_restored: bool,
     has_reaped: bool,
+    /// The highest index up to which any command so far has reaped tombstones.
+    reaped: Index,
+    /// Whether a server's journal always holds the command's changes in full.
+    is_journaled: bool,
 }
 
 /// Every version of the store. The workload must call `Record::keep_commands` when it begins.
@@ -144,9 +154,17 @@ impl Versions {
             let command = Command::decode(bytes, Protocol::NEWEST).expect("the record has decoded this command");
             let is_restored = matches!(command, Command::Restore { step: Step::Finish { .. }, .. });
             let has_reaped = matches!(command, Command::ReapTombstones { .. });
+            let reaped = if let Command::ReapTombstones { up_to } = command { up_to } else { Index(0) };
+            let reaped = reaped.max(self.0[self.0.len() - 1].reaped);
+            let is_journaled = matches!(
+                command,
+                Command::Kv(kv::Command::Put { .. } | kv::Command::Delete { .. })
+                    | Command::Register(_)
+                    | Command::Deregister(_)
+            );
             let mut store = self.latest().clone();
             store.apply(*index, command);
-            self.0.push(Version { store, is_restored, has_reaped });
+            self.0.push(Version { store, is_restored, has_reaped, reaped, is_journaled });
         }
     }
 
@@ -154,14 +172,14 @@ impl Versions {
         &self.0[self.0.len() - 1].store
     }
 
-    /// Returns the version at an index, followed by all later ones.
+    /// Returns the version that was current at `index`, followed by all later versions.
     fn starting_at(&self, index: u64) -> &[Version] {
         let next = self.0.partition_point(|version| version.store.visible_index() <= Index(index));
         &self.0[next.saturating_sub(1)..]
     }
 }
 
-/// The checker of one reader.
+/// The checker for one reader.
 #[derive(Debug)]
 pub(crate) struct Judge {
     number: usize,
@@ -180,7 +198,7 @@ impl Judge {
         Self { number, selectors, token, held: State::default(), last: None, delayed_until: Instant::ZERO }
     }
 
-    /// Records that the reader receives nothing until a time, because it is slow or must reconnect.
+    /// Records that the reader will receive no updates before `until`, because the reader is slow or must reconnect.
     pub(crate) fn note_delay(&mut self, until: Instant) {
         self.delayed_until = self.delayed_until.max(until);
     }
@@ -191,7 +209,7 @@ impl Judge {
         PERMISSIONS.get(store.contents().tokens.iter().find(|token| token.id == *secret)?.name.parse::<usize>().ok()?)
     }
 
-    /// Checks an update, and the state of the mirror that has applied it.
+    /// Checks an update from the stream, and checks the reader's local mirror after the update has been applied.
     pub(crate) fn check_update(
         &mut self,
         world: &World,
@@ -202,15 +220,15 @@ impl Judge {
         let (number, index, held) = (self.number, update.index, State::of_mirror(mirror));
         let later = versions.starting_at(index);
         let expected = |permissions| State::of_store(&later[0].store, &self.selectors, permissions);
-        // A server filters a past change with the permissions that the token has when the change is sent.
+        // A server filters a past change by the token's permissions at the time of sending.
         let mut candidates = later.iter().filter_map(|version| self.permissions(&version.store));
         let Some(permissions) = candidates.find(|permissions| expected(*permissions) == held) else {
             let why = self.permissions(&later[0].store).map(|permissions| held.difference(&expected(permissions)));
             return Err(violation!(
                 "changes/state-existed",
                 [Entry(Index(index))],
-                "reader {number} holds a state that the store did not have at index {index}: {}",
-                why.as_deref().unwrap_or("its token did not exist")
+                "change stream reader {number} holds a state that the store did not have at index {index}: {}",
+                why.as_deref().unwrap_or("the reader's token did not exist")
             ));
         };
         if let Some((previous, at)) = self.last {
@@ -218,14 +236,16 @@ impl Judge {
                 index > previous || index == previous && update.kind != UpdateKind::Change,
                 "changes/index-order",
                 [Entry(Index(index))],
-                "reader {number} received an update with index {index} after one with index {previous}"
+                "change stream reader {number} received an update with index {index} after an update with index \
+                 {previous}"
             );
             if update.kind != UpdateKind::Change {
                 require!(
                     !world.is_calm_since(at) || self.has_cause_for_reset(world, versions.starting_at(previous)),
                     "changes/no-needless-reset",
                     [Entry(Index(index))],
-                    "reader {number} received {:?} between the indexes {previous} and {index}, in a fault-free period",
+                    "change stream reader {number} received a needless {:?} update between the indexes {previous} and \
+                     {index}, in a fault-free period",
                     update.kind
                 );
             } else if !update.merged {
@@ -235,7 +255,8 @@ impl Judge {
                     is_held(permissions) || self.token.is_some() && PERMISSIONS.iter().any(is_held),
                     "changes/no-silent-gap",
                     [Entry(Index(index))],
-                    "reader {number} went from index {previous} to {index} without `Merged`, but skipped a write: {}",
+                    "change stream reader {number} missed a write between the indexes {previous} and {index}, but the \
+                     update was not marked as `Merged`: {}",
                     self.held.difference(&State::of_store(before, &self.selectors, permissions))
                 );
             }
@@ -244,10 +265,11 @@ impl Judge {
         Ok(())
     }
 
-    /// Returns whether a reader that held the first of these versions may be reset without any fault.
+    /// Returns whether the server had a valid reason other than a fault to reset the reader's stream. `versions[0]` is
+    /// the store version that the reader had before the reset.
     fn has_cause_for_reset(&self, world: &World, versions: &[Version]) -> bool {
         let permissions = self.permissions(&versions[0].store);
-        // A tombstone that lives for less than a round trip can vanish between two calls of a connected reader.
+        // A tombstone that lives for less than a round trip can be reaped between two calls of a connected reader.
         let reaps_quickly = world.plan.limits.as_ref().is_some_and(|limits| limits.tombstone_ttl_ms <= 1_000);
         let may_miss_tombstones = reaps_quickly || self.last.is_some_and(|(_, at)| at <= self.delayed_until);
         let is_cause = |version: &Version| {
@@ -263,13 +285,17 @@ impl Judge {
         let (number, store) = (self.number, versions.latest());
         let expected = self.permissions(store).map(|permissions| State::of_store(store, &self.selectors, permissions));
         let Some(expected) = expected.filter(|_| self.last.is_some()) else {
-            return Err(violation!("changes/converges", [], "reader {number} has no token or has received no state"));
+            return Err(violation!(
+                "changes/converges",
+                [],
+                "change stream reader {number} has no token or has received no state"
+            ));
         };
         require!(
             self.held == expected,
             "changes/converges",
             [],
-            "reader {number} holds an outdated state: {}",
+            "change stream reader {number} holds an outdated state: {}",
             self.held.difference(&expected)
         );
         Ok(())

@@ -1,5 +1,9 @@
-//! DNS: an answer has the healthy instances of a service, all of them and no other, as the catalog is at that moment, and counts as long
-//! as the options say. No server answers with what is older than they allow. Whoever asks for an alias gets the addresses behind it.
+//! Checks DNS answers against the catalog:
+//!
+//! - An answer contains exactly the instances of a service that are healthy at that moment.
+//! - The TTL is the configured one.
+//! - No server answers from data that is older than the staleness limit.
+//! - A query for an alias returns the addresses of the alias's target.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -19,21 +23,22 @@ use crate::event_log;
 use crate::kernel::World;
 use crate::{require, violation};
 
-/// Steps between two questions.
+/// Number of steps between two DNS queries.
 const INTERVAL: u64 = 120;
 
-/// One in so many questions is asked where only servers are registered, and is asked by aliases, too.
+/// The interval between alias tests, counted in queries. If a plan registers only servers, the queries between alias
+/// tests are skipped.
 const RARELY: u64 = 7;
 
-/// TTLs in seconds. Each of the first services has one of its own.
+/// The configured TTLs in seconds, by service name pattern. Each of the first few services gets a different TTL.
 const TTLS: [(&str, u64); 4] = [("service-0", 5), ("service-0*", 6), ("service-*", 7), ("*", 8)];
 const TTL_OF: [(&str, u32); 2] = [("service-0", 5), ("service-1", 7)];
 const OTHER_TTL: u32 = 8;
 
-/// Greatest age of an answer.
+/// Maximum age of the data in an answer.
 const MAX_STALE: Duration = Duration::from_millis(500);
 
-/// Asks now and then for a service that a server knows.
+/// A checker that periodically resolves a service on a server.
 #[derive(Debug, Default)]
 pub(crate) struct Dns {
     steps: u64,
@@ -45,7 +50,7 @@ impl Checker for Dns {
         if !self.steps.is_multiple_of(INTERVAL) || world.plan.pool.is_none() {
             return Ok(());
         }
-        // That workload registers IPv6 and tagged addresses, and has a complete model of its own.
+        // The `names` workload registers IPv6 and tagged addresses, and checks DNS against its own complete model.
         if world.plan.has("names") {
             return Ok(());
         }
@@ -54,13 +59,13 @@ impl Checker for Dns {
             return Ok(());
         }
         let Some(agent) = world.agent(host).filter(|_| world.hosts[host].config.server) else { return Ok(()) };
-        // A view cannot resolve a token that its store does not keep.
+        // A view cannot resolve a token that is missing from its store.
         let acl = &agent.view().config().acl;
         let lacks_token = acl.master_token.as_ref().map_or(acl.is_on(), |token| agent.store().token(token).is_none());
         if world.plan.is_secondary() || lacks_token {
             return Ok(());
         }
-        // What the last batch has published, which may be older than the store.
+        // The view was published by the last batch, so it may be older than the store.
         let store = agent.store();
         if agent.view().index() != store.index() {
             return Ok(());
@@ -95,7 +100,7 @@ impl Checker for Dns {
             [Host(host)],
             "the DNS answer for {name} has a TTL of {ttl:?} s, expected {known} s"
         );
-        // Where an alias in the catalog leads, those know who have registered it.
+        // Only the workload that registered an alias knows its target.
         if !is_rare || answer.answers.iter().any(|record| record.target().is_some()) {
             return Ok(());
         }
@@ -106,7 +111,7 @@ impl Checker for Dns {
         };
         let of_node = node.address.parse().into_iter().collect();
         for (target, expected) in [(question.name, expected), (format!("{}.node.consul", node.name), of_node)] {
-            let Some(addresses) = behind_aliases(&options, &target, ask)? else { continue };
+            let Some(addresses) = resolve_through_aliases(&options, &target, ask)? else { continue };
             require!(
                 addresses == expected,
                 "dns/alias-addresses",
@@ -119,7 +124,8 @@ impl Checker for Dns {
     }
 }
 
-/// Returns the IPv4 addresses of all instances without a critical check, or of those whose checks all pass.
+/// Returns the IPv4 addresses of the instances that have no critical check. With `only_passing`, all checks must be
+/// passing.
 fn healthy(store: &Store, name: &str, only_passing: bool) -> BTreeSet<IpAddr> {
     let mut addresses = BTreeSet::new();
     for node in store.nodes() {
@@ -146,7 +152,7 @@ fn addresses(answer: &Answer) -> BTreeSet<IpAddr> {
     addresses.collect()
 }
 
-/// Returns a server's answer; `None` if the leader is asked in place of this server.
+/// Returns a server's answer to a DNS question, or `None` if the server would forward the query to the leader.
 fn ask(
     agent: &Agent,
     options: &Options,
@@ -197,9 +203,9 @@ fn ask(
     }
 }
 
-/// Returns the addresses that a resolver gets for a service whose address is the name of another one, whose address is the target; `None`
-/// if the leader is asked in place of this server.
-fn behind_aliases(
+/// Resolves a name through two alias services in a row, and returns the addresses. The second alias points to `target`.
+/// Returns `None` if the server would forward a query to the leader.
+fn resolve_through_aliases(
     options: &Options,
     target: &str,
     ask: impl Fn(&Question) -> Result<Option<Answer>, String>,

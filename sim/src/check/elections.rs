@@ -1,4 +1,4 @@
-//! Elections: a server without a vote starts none once it must know that it cannot win.
+//! Checks that a non-voter stops starting elections. The non-voter is first given time to learn that it cannot win.
 
 use lictor_core::raft::MessageKind;
 use lictor_core::rpc::{Body, Envelope};
@@ -9,7 +9,7 @@ use crate::event_log::name;
 use crate::kernel::{Phase, World};
 use crate::require;
 
-/// Watches who asks for votes.
+/// A checker that inspects vote requests.
 #[derive(Debug)]
 pub(crate) struct Elections;
 

@@ -1,5 +1,5 @@
-//! User events as one agent received them: no event arrives twice, even across restarts, as long as the agent keeps its
-//! disk.
+//! Checks the user events that one agent receives. No event may arrive twice, even across restarts, unless the agent
+//! loses its disk.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +10,17 @@ use crate::require;
 /// Events that an agent received.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReceivedEvents {
-    /// The run in which each event arrived, and the number of the last list that had it.
+    /// Two numbers for each event. The first is the agent's process generation when the event arrived. The second
+    /// identifies the last list response that contained the event.
     events: BTreeMap<u128, (u64, u64)>,
     lists: u64,
-    /// Number of events of each name.
+    /// Number of events received, by name.
     names: BTreeMap<String, usize>,
 }
 
 impl ReceivedEvents {
-    /// Checks the list of events of one run of the agent. Returns how many of them are new.
+    /// Checks an event list that the agent returned. `generation` is the agent's process generation (start count).
+    /// Returns the number of new events.
     pub(crate) fn listed(&mut self, generation: u64, listed: &EventList) -> Result<u64, String> {
         let mut fresh = 0;
         self.lists += 1;
@@ -50,7 +52,7 @@ impl ReceivedEvents {
         Ok(fresh)
     }
 
-    /// Returns the number of events of this name that have arrived.
+    /// Returns the number of received events with this name.
     pub(crate) fn count(&self, name: &str) -> usize {
         self.names.get(name).copied().unwrap_or_default()
     }

@@ -1,6 +1,10 @@
-//! Remote execution. A command's output reaches its user whole and in order. A job runs at most once on an agent, and
-//! only after its acknowledgement. The user learns the outcome for every agent that acknowledged, and of no success while
-//! an agent was asked in vain. No command writes much that is neither in the store nor received by its user.
+//! Checks the guarantees of remote execution:
+//!
+//! - The user receives a command's output completely and in order.
+//! - A job runs at most once on each agent, and only after the agent has acknowledged it.
+//! - The user learns the outcome for every agent that acknowledged the job.
+//! - A job is not reported as successful if a targeted agent did not run it.
+//! - A command can write only a bounded amount of output that is neither stored nor received by the user.
 //!
 //! [`intent`] checks which commands may start, [`deadline`] checks timeouts, and [`outages`] checks health-gated
 //! rollouts.
@@ -21,28 +25,29 @@ use super::model::Model;
 use crate::{require, violation};
 use intent::Intent;
 
-/// Most bytes that a command may be ahead of its reader on the direct path, …
-const AHEAD: u64 = 256 << 10;
+/// The maximum number of output bytes in flight when output is streamed directly. These are bytes that the command has
+/// written but its reader has not yet received.
+const MAX_BYTES_AHEAD: u64 = 256 << 10;
 
-/// … and most output keys in the store, on the path through it.
-const PIECES: u32 = 2_000;
+/// The maximum number of output keys to look up. Applies when output is passed through the store.
+const MAX_OUTPUT_KEYS: u32 = 2_000;
 
-/// Beginning of the sentence that marks truncated output.
-const CUT: &[u8] = b"\n[lictor: ";
+/// Prefix of the notice that marks truncated output.
+const TRUNCATION_NOTICE: &[u8] = b"\n[lictor: ";
 
-/// A job on one agent.
+/// The execution of a job on one agent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Run {
     pub(crate) job: u64,
     pub(crate) node: String,
 }
 
-/// Returns the command of a job.
+/// Returns the command that job number `job` runs.
 pub(crate) fn command_of(job: u64) -> CommandSpec {
     CommandSpec::Command(format!("job {job}"))
 }
 
-/// Returns the job of a command, or `None` if it belongs to no job.
+/// Returns the number of the job that a command belongs to, if any.
 pub(crate) fn job_of(order: &CommandSpec) -> Option<u64> {
     match order {
         CommandSpec::Command(line) => line.strip_prefix("job ")?.parse().ok(),
@@ -51,52 +56,53 @@ pub(crate) fn job_of(order: &CommandSpec) -> Option<u64> {
     }
 }
 
-/// Returns what a command writes, from an offset on.
+/// Returns `bytes` bytes of the command's simulated output, starting at offset `from`.
 pub(crate) fn text(run: &Run, from: u64, bytes: u64) -> Vec<u8> {
     let salt = run.node.bytes().map(u64::from).sum::<u64>() + run.job * 7;
     let byte = |at: u64| b'a' + ((at / 26 * 11 + at + salt) % 26) as u8;
     (from..from + bytes).map(byte).collect()
 }
 
-/// Outcome of a command.
+/// The state of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
-    /// Running, or lost with its agent.
+enum RunState {
+    /// The command is still running, or was lost when its agent stopped.
     Unknown,
-    /// Exited by itself, with this code and after so many bytes.
+    /// The command exited by itself. The fields are the exit code and the number of output bytes.
     Exited(i32, u64),
-    /// Killed, or not started.
+    /// The command was killed or never started.
     Ended,
-    /// Not accepted by the agent's configuration.
+    /// The agent's configuration does not allow the command.
     Rejected,
 }
 
-/// Output and exit code of a job on one agent, as its user received them.
+/// The output and exit code that the user received from one agent.
 #[derive(Debug, Default)]
 struct Received {
     output: Vec<u8>,
     code: Option<i32>,
 }
 
-/// All jobs.
+/// The checker's record of all jobs.
 #[derive(Debug)]
 pub(crate) struct Jobs {
-    /// Most bytes of a command's output that are passed on.
+    /// Maximum number of output bytes that an agent forwards per command.
     limit: u64,
     created: u64,
     paths: BTreeMap<u64, JobPath>,
     intents: BTreeMap<u64, Intent>,
-    /// The commands that got SIGTERM after their timeout had expired, each with whether its agent was also leaving.
+    /// The commands that timed out and received SIGTERM. The value is true if the agent was also leaving the cluster.
     expired: BTreeMap<Run, bool>,
-    runs: BTreeMap<Run, Fate>,
-    /// What the user received, by job and agent, since the acknowledgement.
+    runs: BTreeMap<Run, RunState>,
+    /// The data that the user has received, keyed by job and agent. An entry starts when the agent acknowledges the
+    /// job.
     received: BTreeMap<Run, Received>,
-    /// The agents that each job's user was told to expect.
+    /// For each job, the agents that the coordinator reported as targets.
     expected: BTreeMap<u64, Vec<String>>,
 }
 
 impl Jobs {
-    /// Returns a checker for agents with this limit on a command's output.
+    /// Creates a checker for agents that forward at most `limit` bytes of output per command.
     pub(crate) fn new(limit: u64) -> Self {
         Self {
             limit,
@@ -110,26 +116,26 @@ impl Jobs {
         }
     }
 
-    /// Returns the number of a new job.
+    /// Allocates and returns a new job number.
     pub(crate) fn create(&mut self) -> u64 {
         self.created += 1;
         self.created
     }
 
-    /// Returns what the user of a job asked for.
+    /// Returns the options that the user requested for a job.
     pub(crate) fn intent(&mut self, job: u64) -> &mut Intent {
         self.intents.entry(job).or_default()
     }
 
-    /// Records the session of a job, even if its user never learns of it.
+    /// Records a job's session, even if the user never receives the session ID.
     pub(crate) fn session_created(&mut self, job: u64, session: SessionId) {
         let prefix = self.intent(job).name.map_or(DEFAULT_PREFIX.to_owned(), |name| format!("_rexec/named/{name}"));
         self.paths.insert(job, JobPath::new(&prefix, session));
     }
 
-    /// Records that an agent has acknowledged a job which its configuration does not accept.
+    /// Records that an agent has acknowledged a job that its configuration forbids.
     pub(crate) fn rejected(&mut self, run: Run) {
-        self.runs.insert(run, Fate::Rejected);
+        self.runs.insert(run, RunState::Rejected);
     }
 
     /// Records that a command got SIGTERM after its timeout had expired.
@@ -137,7 +143,8 @@ impl Jobs {
         self.expired.insert(run, is_leaving);
     }
 
-    /// Checks the start of a command.
+    /// Records that a command has started. Checks that the agent acknowledged the job first, and that the command has
+    /// not started before.
     pub(crate) fn started(&mut self, run: &Run, model: &Model) -> CheckOutcome {
         let Some(place) = self.paths.get(&run.job) else {
             return Err(violation!("exec/session-known", [], "{run:?} started, but the job's session is unknown"));
@@ -148,18 +155,19 @@ impl Jobs {
             [],
             "{run:?} started before the agent acknowledged the job"
         );
-        let before = self.runs.insert(run.clone(), Fate::Unknown);
+        let before = self.runs.insert(run.clone(), RunState::Unknown);
         require!(before.is_none(), "exec/started-once", [], "{run:?} started twice");
         Ok(())
     }
 
-    /// Records the end of a command: with its exit code and number of bytes if it exited by itself.
+    /// Records that a command has ended. `by_itself` holds the exit code and output size if the command exited on its
+    /// own.
     pub(crate) fn ended(&mut self, run: &Run, by_itself: Option<(i32, u64)>) {
-        let fate = by_itself.map_or(Fate::Ended, |(code, bytes)| Fate::Exited(code, bytes));
+        let fate = by_itself.map_or(RunState::Ended, |(code, bytes)| RunState::Exited(code, bytes));
         self.runs.insert(run.clone(), fate);
     }
 
-    /// Checks an event that the user of a job receives.
+    /// Checks an event that the coordinator reports to the user.
     pub(crate) fn handle_event(&mut self, job: u64, event: CoordinatorEvent) -> CheckOutcome {
         match event {
             CoordinatorEvent::Acknowledged(node) => {
@@ -187,27 +195,27 @@ impl Jobs {
         })
     }
 
-    /// Checks that a command does not write far ahead of what is passed on.
+    /// Checks that a command does not write far more output than has been stored or received.
     pub(crate) fn check_progress(&self, run: &Run, written: u64, model: &Model) -> CheckOutcome {
         let received = self.received.get(run).map_or(0, |received| received.output.len() as u64);
-        if written <= received + AHEAD {
+        if written <= received + MAX_BYTES_AHEAD {
             return Ok(());
         }
         let Some(place) = self.paths.get(&run.job) else { return Ok(()) };
-        let keys = (0..PIECES).map(|number| place.output(&run.node, number));
+        let keys = (0..MAX_OUTPUT_KEYS).map(|number| place.output(&run.node, number));
         let stored: u64 = keys.filter_map(|key| model.longest_ever(&key)).sum();
         require!(
-            written <= received + stored + AHEAD,
+            written <= received + stored + MAX_BYTES_AHEAD,
             "exec/output-accounted",
             [],
-            "{run:?} wrote {written} bytes of output, but the job's user received only {received} bytes and the \
+            "{run:?} wrote {written} bytes of output, but the job's submitter received only {received} bytes and the \
              key-value store holds only {stored}"
         );
         Ok(())
     }
 
     fn wrote(&mut self, run: &Run, output: &Bytes) -> CheckOutcome {
-        let (limit, is_rejected) = (self.limit, self.runs.get(run) == Some(&Fate::Rejected));
+        let (limit, is_rejected) = (self.limit, self.runs.get(run) == Some(&RunState::Rejected));
         let received = self.received(run)?;
         require!(
             received.code.is_none(),
@@ -217,7 +225,7 @@ impl Jobs {
             run.node
         );
         if is_rejected {
-            // The output is the agent's reason.
+            // The output is the agent's reason for rejecting the job.
             return Ok(());
         }
         let known = (received.output.len() as u64).min(limit);
@@ -232,10 +240,10 @@ impl Jobs {
             "the output received from {} differs from its command's output within the first {length} bytes",
             run.node
         );
-        // Beyond the limit there is only the sentence that says so, which may be split like any other output.
-        let notice_length = rest.len().min(CUT.len());
+        // Only the truncation notice may follow the limit. Like any other output, the notice may be split into chunks.
+        let notice_length = rest.len().min(TRUNCATION_NOTICE.len());
         require!(
-            rest[..notice_length] == CUT[..notice_length],
+            rest[..notice_length] == TRUNCATION_NOTICE[..notice_length],
             "exec/output-limit",
             [],
             "{} forwarded more output than the limit allows",
@@ -265,16 +273,16 @@ impl Jobs {
         );
         let length = received.output.len() as u64;
         match fate {
-            Some(Fate::Rejected) => {
+            Some(RunState::Rejected) => {
                 require!(
                     code == NOT_RUN,
                     "exec/rejection-reported",
                     [],
-                    "{} must reject the job, but reported exit code {code}",
+                    "{} should have rejected the job, but reported exit code {code}",
                     run.node
                 );
             }
-            Some(Fate::Exited(own, bytes)) => {
+            Some(RunState::Exited(own, bytes)) => {
                 require!(
                     code == own || has_expired || (is_gated && own == 0 && code == UNHEALTHY),
                     "exec/exit-code",
@@ -290,7 +298,7 @@ impl Jobs {
                     run.node
                 );
             }
-            Some(Fate::Ended) => {
+            Some(RunState::Ended) => {
                 require!(
                     code == KILLED || code == NOT_RUN || has_expired,
                     "exec/killed-exit-code",
@@ -299,7 +307,7 @@ impl Jobs {
                     run.node
                 );
             }
-            Some(Fate::Unknown) | None => {
+            Some(RunState::Unknown) | None => {
                 return Err(violation!(
                     "exec/exit-is-real",
                     [],
@@ -311,7 +319,8 @@ impl Jobs {
         Ok(())
     }
 
-    /// Checks that the summary names the outcome for every agent that acknowledged, or lists it as unfinished.
+    /// Checks that the job's summary accounts for every agent that acknowledged the job. Each such agent must be
+    /// counted as completed or listed as unfinished.
     fn finished(&self, job: u64, summary: &Summary) -> CheckOutcome {
         let of_job = || self.received.iter().filter(move |(run, _)| run.job == job);
         let acknowledged: BTreeSet<&str> = of_job().map(|(run, _)| run.node.as_str()).collect();
@@ -344,7 +353,8 @@ impl Jobs {
         self.check_results(job, summary)
     }
 
-    /// Checks that the summary lists each target once, and as succeeded exactly if the target reported exit code 0.
+    /// Checks that the summary lists each target once. A target must be marked as succeeded if and only if it reported
+    /// exit code 0.
     fn check_results(&self, job: u64, summary: &Summary) -> CheckOutcome {
         let results = summary.results.iter().map(|result| &result.node);
         let listed: Vec<&String> = results.chain(summary.skipped.iter().map(|skipped| &skipped.node)).collect();
@@ -364,8 +374,8 @@ impl Jobs {
         Ok(())
     }
 
-    /// Checks a job that is reported as a success: every expected agent that `takes_part` has run the command, without a
-    /// failure.
+    /// Checks a job that was reported as successful. Every expected agent must have reported exit code 0, unless
+    /// `takes_part` returns `false` for that agent.
     pub(crate) fn succeeded(&self, job: u64, takes_part: impl Fn(&str) -> bool) -> CheckOutcome {
         for node in self.expected.get(&job).into_iter().flatten().filter(|node| takes_part(node)) {
             let code = self.received.get(&Run { job, node: node.clone() }).and_then(|received| received.code);
@@ -379,7 +389,7 @@ impl Jobs {
         Ok(())
     }
 
-    /// Checks that no key of any job is left.
+    /// Checks that the keys of all jobs have been deleted.
     pub(crate) fn left_no_keys(&self, model: &Model) -> CheckOutcome {
         let left = model.key_under(DEFAULT_PREFIX.as_bytes());
         require!(left.is_none(), "exec/keys-removed", [], "the key {left:?} was not deleted after its job ended");
@@ -391,7 +401,7 @@ impl Jobs {
 mod tests {
     use super::*;
 
-    /// Returns jobs with an output limit of ten bytes, and one that is acknowledged.
+    /// Returns a checker with an output limit of ten bytes, and a run that has been acknowledged.
     fn acknowledged() -> (Jobs, Run) {
         let (mut jobs, run) = (Jobs::new(10), Run { job: 1, node: "n1".to_owned() });
         jobs.handle_event(run.job, CoordinatorEvent::Acknowledged(run.node.clone())).unwrap();

@@ -1,7 +1,7 @@
-//! Checks expiring keys against real time, and pages against the committed log.
+//! Checks key expiry against the simulator's clock, and paginated reads against the committed log.
 //!
-//! Each value that the workload writes states its TTL and the time at which the client sent it. The checker therefore judges
-//! deletions without relying on the deadlines or clock readings in the log.
+//! Each value that the workload writes contains the key's TTL and the time at which the client sent the write. The
+//! checker can therefore verify deletions without relying on the deadlines or clock readings in the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,17 +17,17 @@ use crate::event_log::name;
 use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
 
-/// The keys of the workload, separated by spaces.
+/// The workload's keys, separated by spaces.
 const KEYS: &str =
     "x/a x/a/1 x/a/2 x/a/3/i x/a0 x/b x/b/1 x/b/2 x/b/open x/c/1 x/c/2 x/c/3 x/d/1 x/d/2 x/d/3 x/e x/f/1 x/f/2 x/g x/h";
 
-/// The prefix of the only keys that clients delete.
+/// The prefix of the keys that clients may delete. Clients never delete any other key.
 pub(crate) const DELETED_BY_CLIENTS: &str = "x/d/";
 
 /// The secret of a token that may read only some of the keys.
 pub(crate) const NARROW_TOKEN: &str = "expiry-reader";
 
-/// The rules of that token. `is_readable` says the same.
+/// The ACL rules of `NARROW_TOKEN`. They must match `is_readable`.
 pub(crate) const NARROW_RULES: &str = r#"
     key "x/" { policy = "read" }
     key "x/b" { policy = "deny" }
@@ -38,7 +38,10 @@ pub(crate) const NARROW_RULES: &str = r#"
 /// The longest TTL that the workload uses.
 pub(crate) const LONGEST_TTL: Duration = Duration::from_secs(25);
 
-/// Returns the keys of the workload.
+/// The `wait` of the workload's blocking queries.
+pub(crate) const WAIT: Duration = Duration::from_secs(3);
+
+/// Returns the workload's keys.
 pub(crate) fn keys() -> impl Iterator<Item = Bytes> {
     KEYS.split(' ').map(Bytes::from)
 }
@@ -52,24 +55,25 @@ pub(crate) fn value(ttl: Option<Duration>, sent: Instant) -> Bytes {
     format!("ttl_ms={},sent_ns={}", ttl.unwrap_or_default().as_millis(), sent.as_nanos()).into()
 }
 
-/// Returns the TTL and the time of sending that a value states, or `None` for a write without a TTL.
+/// Parses the TTL and the send time from a value. Returns `None` for a write without a TTL.
 fn parse(value: &[u8]) -> Option<(Duration, Instant)> {
     let (ttl, sent) = std::str::from_utf8(value).ok()?.strip_prefix("ttl_ms=")?.split_once(",sent_ns=")?;
     let ttl = Duration::from_millis(ttl.parse().ok().filter(|ttl| *ttl > 0)?);
     Some((ttl, Instant::from_nanos(sent.parse().ok()?)))
 }
 
-/// Returns the time within which a calm cluster must delete a key. It allows for the leader's drift margin and a slow clock.
+/// Returns the time limit for deleting a key with this TTL in a fault-free cluster. The limit allows for the leader's
+/// drift margin and a slow clock.
 pub(crate) fn time_to_expire(world: &World, ttl: Duration) -> Duration {
     ttl * 108 / 100 + Duration::from_secs(2) + world.election_time() * 2
 }
 
-/// The checker.
+/// The checker for key expiry and pagination.
 #[derive(Debug, Default)]
 pub(crate) struct Expiry {
     /// The last index whose changes were checked.
     checked: Index,
-    /// The existing keys that have a TTL, each with the TTL and the time at which the write was committed.
+    /// The existing keys that have a TTL. Each key maps to its TTL and the commit time of its write.
     pending: BTreeMap<Bytes, (Duration, Instant)>,
 }
 
@@ -100,7 +104,7 @@ impl Expiry {
                     now >= sent + ttl,
                     "expiry/never-early",
                     [Entry(index)],
-                    "{key} expired {:?} after its write was sent, but its TTL is {ttl:?}",
+                    "{key} expired only {:?} after its write was sent, but its TTL is {ttl:?}",
                     now.since(sent)
                 );
             }
@@ -131,25 +135,56 @@ impl Checker for Expiry {
         }
         let (model, page, host) = (&world.record.model, &*read.value, call.host);
         let is_narrow = call.call.token.as_deref() == Some(NARROW_TOKEN);
-        let exists = |key: &Bytes| model.row_at(key, page.store_index).is_some() && (!is_narrow || is_readable(key));
-        let expected = match &call.call.request {
-            Request::Kv(kv::Request::Page { page, .. }) => expected_page(page, keys().filter(exists)),
-            Request::Kv(kv::Request::GetWithTtl { key, .. }) => {
-                (keys().filter(exists).filter(|own| own == key).collect(), None)
+        let page_at = |index: Index| {
+            let exists = |key: &Bytes| model.row_at(key, index).is_some() && (!is_narrow || is_readable(key));
+            match &call.call.request {
+                Request::Kv(kv::Request::Page { page, .. }) => Some(expected_page(page, keys().filter(exists))),
+                Request::Kv(kv::Request::GetWithTtl { key, .. }) => {
+                    Some((keys().filter(exists).filter(|own| own == key).collect(), None))
+                }
+                _ => None,
             }
-            _ => return Ok(()),
         };
+        let Some(expected) = page_at(page.store_index) else { return Ok(()) };
         let found = (page.names().cloned().collect(), page.next.clone());
         require!(
             page.store_index >= call.low() && found == expected,
             "paging/matches-log",
             [Host(host)],
-            "{} returned the page {found:?} at index {}, but expected {expected:?} at index {} or later, for {:?}",
+            "{} returned the result page {found:?} at index {}, but the expected page is {expected:?} at index {} or \
+             later; the request was {:?}",
             name(host),
             page.store_index,
             call.low(),
             call.call.request
         );
+        // A client that waits at the returned index must not miss a change.
+        let index = read.meta.index;
+        let is_unchanged_since = |since: Index| {
+            page_at(since) == Some(expected.clone()) && page.entries().iter().all(|(it, _)| it.modify_index <= since)
+        };
+        require!(
+            index <= page.store_index.max(Index(1)) && is_unchanged_since(index),
+            "paging/index",
+            [Host(host)],
+            "{} returned the result page {found:?} with the index {index}, but the page at that index was {:?}",
+            name(host),
+            page_at(index)
+        );
+        let asked = call.call.request.read_options().map_or(Index(0), |read| read.index);
+        if asked > Index(0) && world.leader() == Some(host) && world.is_calm_since(call.invoked) {
+            let waited_since = |start: Instant| world.now().since(start.max(call.invoked));
+            // A change of the token's rules may also end the wait.
+            let is_early = index <= asked && waited_since(call.invoked) < WAIT / 2 && !world.plan.has_access_control();
+            let is_late = !is_unchanged_since(asked) && waited_since(world.record.committed_at(index)) > WAIT / 2;
+            require!(
+                !is_early && !is_late,
+                "paging/blocks-until-change",
+                [Host(host)],
+                "the leader answered a blocking query for a page too {}; the page has the index {index}",
+                if is_early { "early" } else { "late" }
+            );
+        }
         check_entries(model, page)
     }
 
@@ -183,7 +218,8 @@ impl Checker for Expiry {
     }
 }
 
-/// Returns the names and the continuation marker of the page that `request` selects from the `visible` keys.
+/// Computes the expected page for `request`, given the `visible` keys. Returns the key names and the continuation
+/// marker.
 fn expected_page(request: &PageRequest, visible: impl Iterator<Item = Bytes>) -> (Vec<Bytes>, Option<Bytes>) {
     let separator = request.separator.as_deref().filter(|separator| !separator.is_empty());
     let fold = |key: Bytes| {
@@ -206,13 +242,15 @@ fn check_entries(model: &Model, page: &Page) -> CheckOutcome {
                 && lifetime.map(|lifetime| lifetime.ttl) == parse(&entry.value).map(|(ttl, _)| ttl),
             "paging/entry-matches-log",
             [],
-            "a page has {entry:?} with {lifetime:?}, but the committed log has {row:?}"
+            "a result page contains the entry {entry:?} with the lifetime {lifetime:?}, but the committed log has \
+             {row:?}"
         );
     }
     Ok(())
 }
 
-/// Checks that a server's store has exactly the TTLs of the last writes, also after it has loaded a snapshot.
+/// Checks the TTLs in a server's store. Each key must have the TTL of its last write, even after the server has loaded
+/// a snapshot.
 fn check_ttls(world: &World, host: usize) -> CheckOutcome {
     let Some(store) = world.agent(host).map(lictor_core::agent::Agent::store) else { return Ok(()) };
     let ttl_of = |key: &Bytes| parse(&world.record.model.row_at(key, store.index())?.1.value).map(|(ttl, _)| ttl);
@@ -222,7 +260,7 @@ fn check_ttls(world: &World, host: usize) -> CheckOutcome {
         found == expected,
         "expiry/ttl-of-last-write",
         [Host(host), Snapshot],
-        "at index {}, {} has the TTLs {found:?}, but the last writes gave {expected:?}",
+        "at index {}, {} has the key TTLs {found:?}, but the last writes to those keys set {expected:?}",
         store.index(),
         name(host)
     );

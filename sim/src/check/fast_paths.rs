@@ -1,5 +1,7 @@
-//! Fast paths: what agents do at once while little or nothing goes wrong. Behind each there is a slow path that leads to the
-//! same state, so that only time and effort tell that it is gone.
+//! Checks that agents use their fast paths when there are few or no faults.
+//!
+//! Each fast path has a slower fallback that reaches the same state, so a broken fast path shows only as extra time or
+//! work.
 
 use std::collections::BTreeMap;
 
@@ -20,35 +22,38 @@ use crate::kernel::{Answer, OpenCall, World};
 use crate::plan::Plan;
 use crate::require;
 
-/// Most entries by which a leader may step back one by one to where a follower's log agrees with its own. With the
-/// follower's hints, it takes as many steps as there are terms in which the logs differ.
-const MOST_SINGLE_STEPS: u32 = 20;
+/// The maximum number of consecutive one-entry backtracking steps. A leader backtracks to find the last entry that
+/// matches a follower's log. If it uses the follower's hints, it needs only one step for each term that differs.
+const MAX_SINGLE_STEPS: u32 = 20;
 
-/// Number of election timeouts after which a leader that cannot write has handed over to a server that can.
-const MOST_USELESS_TIMEOUTS: u32 = 5;
+/// The deadline for a leadership transfer, in election timeouts. It applies when the leader cannot write but another
+/// server can.
+const MAX_UNWRITABLE_TIMEOUTS: u32 = 5;
 
-/// Watches what should be quick.
+/// A checker that verifies that the fast paths are taken.
 #[derive(Debug)]
 pub(crate) struct FastPaths {
     severity: Severity,
     election_timeout: Duration,
-    /// Longest time without a leader after the first election, if nothing goes wrong.
+    /// The time limit for electing a new leader. It does not apply to the first election. This is `None` if the plan's
+    /// faults or latencies rule out such a limit.
     succession: Option<Duration>,
     has_had_leader: bool,
-    /// Since when there is no leader.
+    /// The time at which the cluster lost its leader.
     leaderless: Option<Instant>,
-    /// The host that leads, and since when.
+    /// The leader's host and the time at which it became leader.
     led: Option<(usize, Instant)>,
-    /// Since when the leader cannot write, while another server can.
-    useless: Option<Instant>,
-    /// Position that each server refused last, and how often it was the one before.
+    /// The time since which the leader has been unable to write while another server could.
+    unwritable_since: Option<Instant>,
+    /// The backtracking state of each follower. It holds the last index that the follower rejected, and the number of
+    /// consecutive one-entry steps that the leader has taken.
     refused: BTreeMap<usize, (Index, u32)>,
 }
 
 impl FastPaths {
     pub(super) fn new(plan: &Plan) -> Self {
         let severity = Severity::of(&plan.faults);
-        // Without a named successor, the others wait for an election timeout since the last heartbeat.
+        // Without a leadership transfer, the other servers wait for an election timeout after the last heartbeat.
         let election_timeout = Options::with_multiplier(plan.raft_multiplier).election_timeout;
         let alone = election_timeout * 3 / 4;
         let hop = Duration::from_micros(plan.network.latency_us.1 + plan.network.jitter_us);
@@ -62,12 +67,12 @@ impl FastPaths {
             has_had_leader: false,
             leaderless: None,
             led: None,
-            useless: None,
+            unwritable_since: None,
             refused: BTreeMap::new(),
         }
     }
 
-    /// Checks that a leader which goes names its successor.
+    /// Checks that a departing leader transfers leadership, so that the cluster is only briefly without a leader.
     fn check_succession(&mut self, world: &World) -> CheckOutcome {
         let Some(most) = self.succession else { return Ok(()) };
         let has_leader = world.record.raft.leader().is_some();
@@ -96,22 +101,23 @@ impl FastPaths {
         }
     }
 
-    /// Checks that a leader whose disk is full hands over to a server that has room.
+    /// Checks that a leader with a full disk transfers leadership to a server that can write.
     fn check_leader_can_write(&mut self, world: &World) -> CheckOutcome {
         let leader = world.leader().and_then(|host| world.hosts[host].agent.as_ref());
-        let Some(leader) = leader.filter(|agent| agent.raft().is_hampered()) else {
-            self.useless = None;
+        let Some(leader) = leader.filter(|agent| agent.raft().is_unfit_to_lead()) else {
+            self.unwritable_since = None;
             return Ok(());
         };
         let members = leader.raft().members();
-        let can_write =
-            |host: usize, agent: &Agent| members.is_voter(world.hosts[host].config.id) && !agent.raft().is_hampered();
+        let can_write = |host: usize, agent: &Agent| {
+            members.is_voter(world.hosts[host].config.id) && !agent.raft().is_unfit_to_lead()
+        };
         if !world.agents().any(|(host, agent)| can_write(host, agent)) {
-            self.useless = None;
+            self.unwritable_since = None;
             return Ok(());
         }
-        let since = *self.useless.get_or_insert(world.now());
-        let most = self.election_timeout * MOST_USELESS_TIMEOUTS;
+        let since = *self.unwritable_since.get_or_insert(world.now());
+        let most = self.election_timeout * MAX_UNWRITABLE_TIMEOUTS;
         require!(
             world.now().since(since) < most,
             "fast-path/leader-can-write",
@@ -133,7 +139,7 @@ impl Checker for FastPaths {
         self.check_succession(world)
     }
 
-    /// Checks that a leader makes use of the hints by which followers refuse entries.
+    /// Checks that the leader uses the hints in its followers' append rejections.
     fn handle_message(&mut self, _: &mut World, server: usize, envelope: &Envelope) -> CheckOutcome {
         let Body::Raft(message) = &envelope.body else { return Ok(()) };
         let MessageKind::Rejected { prev, .. } = message.kind else { return Ok(()) };
@@ -144,27 +150,27 @@ impl Checker for FastPaths {
             _ => 0,
         };
         require!(
-            steps <= MOST_SINGLE_STEPS,
+            steps <= MAX_SINGLE_STEPS,
             "fast-path/append-hints",
             [Server(server)],
-            "{} rejected {steps} appends in a row, each one index lower, down to index {prev}: the leader is ignoring \
-             the hints in the rejections",
+            "{} rejected {steps} append requests in a row, down to index {prev}: the leader steps back one entry at a \
+             time and ignores the hints in the rejections",
             name(server)
         );
         self.refused.insert(server, (prev, steps));
         Ok(())
     }
 
-    /// Checks that agents which are no servers find a way to the leader, even if they cannot reach it directly.
+    /// Checks that client agents can reach the leader, even if they have no direct connection to the leader.
     fn handle_answer(&mut self, world: &mut World, _: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
         let Answer::Reply(Err(error)) = answer else { return Ok(()) };
-        // A cached read may share a call to the servers that began before it.
+        // A cached read may share an earlier call to the servers.
         if matches!(call.call.request, lictor_core::api::Request::Cached(_)) {
             return Ok(());
         }
         let may_repeat = call.call.request.read_options().is_some();
         let is_lost = *error == Error::NoLeader || *error == Error::LeaderUnreachable && may_repeat;
-        // Another datacenter has a leader and faults of its own.
+        // A remote datacenter has its own leader and its own faults.
         let has_led = self.led.filter(|(_, since)| *since <= call.invoked && call.call.datacenter.is_none());
         require!(
             self.severity > Severity::Mild || !is_lost || has_led.is_none() || world.hosts[call.host].config.server,
@@ -178,12 +184,13 @@ impl Checker for FastPaths {
         Ok(())
     }
 
-    /// Checks that an agent that answers soon refutes that it has failed. While some cannot hear it, they suspect it again and
-    /// again, and chance decides whether others bring its answers in time.
+    /// Checks that a responsive agent is not marked as failed. The check does not apply during partitions. In a
+    /// partition, members that cannot reach the agent suspect it repeatedly, and the agent's refutations might not be
+    /// relayed in time.
     fn handle_notice(&mut self, world: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
         let Notice::Pool(PoolEvent::Failed { name, .. }) = notice else { return Ok(()) };
         let runs = world.hosts.iter().any(|host| host.config.name == *name && host.agent.is_some());
-        // A suspicion outlasts the partition in which it began.
+        // A suspicion can outlast the partition that caused it.
         let (_, suspicion) = world.hosts[host].config.gossip.options.suspicion_bounds(world.hosts.len());
         let mut cuts = world.plan.faults.iter().filter(|fault| fault.fault.name() == Partition::KIND.name);
         let was_cut = cuts.any(|cut| {

@@ -1,5 +1,5 @@
-//! Gossip after recovery: every agent sees every other one as alive, at its address, and no other live member. All
-//! broadcasts are finished.
+//! Checks gossip after the cluster has recovered. Every agent must list exactly the running agents as alive, each at
+//! its correct address. No agent may have pending broadcasts.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use crate::event_log;
 use crate::kernel::World;
 use crate::{require, violation};
 
-/// Checks in the end that all agents see each other.
+/// A checker that verifies, at the end of a run, that all agents see each other.
 #[derive(Debug)]
 pub(crate) struct Pool;
 
@@ -27,13 +27,13 @@ impl Checker for Pool {
         agree(world.agents().map(|(_, agent)| agent.gossip()), &expected)
     }
 
-    /// Checks that nobody takes in a copy of a member that is there.
+    /// Checks that no agent accepts two live members with the same node ID.
     fn handle_notice(&mut self, world: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
         let Notice::Pool(PoolEvent::Joined { name, .. }) = notice else { return Ok(()) };
         let Some(pool) = world.hosts[host].agent.as_ref().map(|agent| agent.gossip()) else { return Ok(()) };
         let Some(joined) = pool.member(name) else { return Ok(()) };
         let Some(id) = joined.tags.get(ID_TAG) else { return Ok(()) };
-        // At the same address it is the same agent, under a new name.
+        // A member at the same address is the same agent under a new name.
         let mut others = pool.members().filter(|member| member.address != joined.address && member.status().is_live());
         let twin = others.find(|member| member.tags.get(ID_TAG) == Some(id));
         require!(
@@ -52,7 +52,8 @@ impl Checker for Pool {
     }
 }
 
-/// Checks that the views of all agents agree with the world, given as the members' names and addresses.
+/// Checks that every agent's member list matches the actual members. `world` maps the names of those members to their
+/// addresses.
 fn agree<'a>(views: impl Iterator<Item = &'a Gossip>, world: &BTreeMap<String, SocketAddr>) -> CheckOutcome {
     for view in views {
         view.assert_invariants();

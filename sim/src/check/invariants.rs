@@ -1,12 +1,13 @@
-//! What the machines of an agent say must always hold of themselves.
+//! Runs the internal invariant checks of an agent's gossip and registration state machines.
 
 use super::{CheckOutcome, Checker};
 use crate::kernel::World;
 
-/// Steps of agents between two looks: each examines all members and registrations, and a broken invariant stays so.
+/// The number of agent steps between two checks. Checking every step would be slow, because each check scans all
+/// members and registrations. It is also unnecessary, because a broken invariant stays broken.
 const INTERVAL: u64 = 16;
 
-/// Asks agents for the invariants of their machines.
+/// A checker that calls `assert_invariants` on the agents' state machines.
 #[derive(Debug, Default)]
 pub(crate) struct Invariants {
     steps: u64,

@@ -1,4 +1,5 @@
-//! Gossip keys while operators replace them: each agent can read what any other one sends, at any time, and commands tell the truth.
+//! Checks gossip key rotation. Every agent must be able to decrypt every other agent's messages at all times, and
+//! keyring commands must report their results accurately.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,48 +17,49 @@ use crate::event_log::name;
 use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
 
-/// Time after which a command whose outcome is unknown has no effect any more.
+/// The maximum delay before a command with an unknown outcome takes effect.
 const LATE_EFFECT: Duration = Duration::from_secs(60);
 
-/// Returns the keys of an agent, the primary one first.
+/// Returns an agent's keys, with the primary key first.
 pub(crate) fn keys_of(agent: &Agent) -> Vec<Key> {
     agent.gossip().encryption().map_or_else(Vec::new, |encryption| encryption.keyring.keys().to_vec())
 }
 
-/// A host's keyring.
+/// The history of a host's keyring.
 #[derive(Debug, Default)]
 struct History {
-    /// All keyrings that it had, and since when.
+    /// Every version of the keyring, with the time at which it took effect.
     rings: Vec<(Instant, Vec<Key>)>,
-    /// When its agent has started, …
+    /// The time at which the agent last started.
     started: Instant,
-    /// … and when it did something last.
+    /// The time of the agent's last step.
     active: Instant,
 }
 
 impl History {
-    /// Returns the keyring at a time.
+    /// Returns the keyring as it was at `time`.
     fn at(&self, time: Instant) -> &[Key] {
         self.rings.iter().rev().find(|(since, _)| *since <= time).map_or(&[], |(_, ring)| ring)
     }
 
-    /// Returns whether the keyring was so at some time since `begin`.
-    fn was(&self, begin: Instant, is_so: impl Fn(&[Key]) -> bool) -> bool {
-        is_so(self.at(begin)) || self.rings.iter().any(|(since, ring)| *since >= begin && is_so(ring))
+    /// Returns whether the keyring satisfied the predicate at least once between `begin` and now.
+    fn was(&self, begin: Instant, predicate: impl Fn(&[Key]) -> bool) -> bool {
+        predicate(self.at(begin)) || self.rings.iter().any(|(since, ring)| *since >= begin && predicate(ring))
     }
 }
 
-/// Command that changes keys.
+/// A keyring command.
 #[derive(Debug)]
 struct Command {
     request: Request,
-    /// When it ended, or may have its last effect.
+    /// The time at which the command ended. If its outcome is unknown, this is the latest time at which it can take
+    /// effect.
     end: Instant,
-    /// Names of the agents that have not confirmed it. They may carry it out later.
+    /// The names of the agents that have not confirmed the command. These agents may still apply it later.
     unconfirmed: BTreeSet<String>,
 }
 
-/// Checks all keyrings, and the answers to all commands about them.
+/// A checker for all keyrings and for the responses to keyring commands.
 #[derive(Debug, Default)]
 pub(crate) struct Keyrings {
     hosts: BTreeMap<usize, History>,
@@ -65,7 +67,8 @@ pub(crate) struct Keyrings {
 }
 
 impl Keyrings {
-    /// Checks after a change of one keyring that all running agents can read each other's packets.
+    /// Checks that all running agents can still decrypt each other's packets. `changed` is the host whose keyring was
+    /// just modified.
     fn check_all(&self, world: &World, changed: usize) -> CheckOutcome {
         let ours = self.hosts[&changed].at(world.now());
         for (other, _) in world.agents().filter(|(other, _)| *other != changed) {
@@ -93,7 +96,7 @@ impl Keyrings {
         shown.collect::<Vec<_>>().join(", ")
     }
 
-    /// Checks that all agents have confirmed what a command calls done.
+    /// Checks a command that was reported as successful. Every agent must have applied it.
     fn check_done(&self, world: &World, begin: Instant, request: &Request, ring: &Ring) -> CheckOutcome {
         require!(
             ring.nodes == world.host_count(),
@@ -108,7 +111,7 @@ impl Keyrings {
                 history.active >= begin,
                 "keyring/done-is-real",
                 [Host(*host)],
-                "{request:?} reported success, but {} did not run at all during the request",
+                "{request:?} reported success, but {} was not running at any time during the request",
                 name(*host)
             );
             require!(
@@ -122,7 +125,7 @@ impl Keyrings {
         Ok(())
     }
 
-    /// Checks that a command that has failed left nothing behind where it names nobody.
+    /// Checks a failed command. Every agent must have rolled it back, unless the command's error names that agent.
     fn check_failed(&self, world: &World, begin: Instant, request: &Request, ring: &Ring) -> CheckOutcome {
         for (host, history) in &self.hosts {
             let name = &world.hosts[*host].config.name;
@@ -142,7 +145,7 @@ impl Keyrings {
     }
 }
 
-/// Returns whether a keyring is as a request wants it.
+/// Returns whether a keyring is in the state that `request` asks for.
 fn is_done(request: &Request, ring: &[Key]) -> bool {
     let is = |text: &String, key: &Key| parse_key(text).is_ok_and(|wanted| wanted == *key);
     match request {
@@ -189,12 +192,12 @@ impl Checker for Keyrings {
         self.commands.entry(id).and_modify(|command| command.end = world.now());
         let overlaps = |(other, command): &(&CallId, &Command)| **other != id && command.end >= call.invoked;
         if rings.iter().all(|ring| ring.error().is_none()) {
-            // In one step, an agent may do what one command wants and undo it for another.
+            // Within a single step, an agent may apply one command and then undo it for another.
             let is_undone = call.invoked == world.now() && self.commands.iter().any(|command| overlaps(&command));
             return if is_undone { Ok(()) } else { self.check_done(world, call.invoked, request, ring) };
         }
-        // Another command may have wanted the same, or have led there when it was taken back, and an agent that ends cannot take anything
-        // back.
+        // Skip the rollback check in two cases. A concurrent command or its rollback may have had the same effect. Or
+        // an agent may have stopped before it could roll back.
         let may_lead_there =
             |other: &Request| other == request || matches!((other, request), (Request::Use(_), Request::Use(_)));
         let mut others = self.commands.iter().filter(overlaps);

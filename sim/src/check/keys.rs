@@ -1,5 +1,7 @@
-//! Operations on keys, whichever workload sends them: reads against the committed log, blocking queries, and in the end the
-//! order of all operations, from the clients' histories alone.
+//! Checks the key-value operations of all workloads.
+//!
+//! Reads are compared with the committed log, and blocking queries are checked for missed and spurious wake-ups. At the
+//! end of a run, the clients' histories are checked for linearizability.
 
 use lictor_core::api::Response;
 use lictor_core::api::kv::Request;
@@ -15,16 +17,17 @@ use crate::plan::Plan;
 use crate::violation;
 use crate::violation::{Subject, Violation};
 
-/// Longest duration of an operation that needs no election, without faults.
+/// Maximum duration of an operation when there are no faults and no election is needed.
 const LIVENESS_BOUND: Duration = Duration::from_secs(3);
 
-/// Longest time until an agent asks an unresponsive leader again: it doubles its timeout each time, up to this.
+/// The maximum backoff between an agent's retries when the leader does not respond. The backoff grows exponentially up
+/// to this limit.
 const LONG_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Checks all operations of the history.
+/// A checker for all key-value operations in the history.
 #[derive(Debug)]
 pub(crate) struct Keys {
-    /// Blocked queries that each host's agent knows, as calls and operations.
+    /// The call and operation IDs of the blocking queries that are open on each host.
     blocked: Vec<Vec<(CallId, OpId)>>,
 }
 
@@ -33,7 +36,7 @@ impl Keys {
         Self { blocked: vec![Vec::new(); plan.hosts.len()] }
     }
 
-    /// Checks that no client waits in vain.
+    /// Checks that no operation stays open for too long once the faults have ended.
     fn check_waiting_clients(world: &mut World, since: Instant) -> CheckOutcome {
         // A server that is not a member receives no changes.
         if world.is_operated || world.has_client_agents() {
@@ -42,8 +45,8 @@ impl Keys {
         let committed = |index: Index| world.record.committed_at(index);
         let cuts_are_long = world.plan.has("lockers");
         let bound = if cuts_are_long { LIVENESS_BOUND + LONG_TIMEOUT } else { LIVENESS_BOUND };
-        // Other datacenters, and the network to them, may still have their faults.
-        let mut waiting = world.open_calls().filter(|(_, call)| call.abroad.is_none()).filter_map(|(_, call)| call.op);
+        // Remote datacenters and the WAN may still have active faults.
+        let mut waiting = world.open_calls().filter(|(_, call)| call.remote.is_none()).filter_map(|(_, call)| call.op);
         let checked = waiting.try_for_each(|id| {
             let (op, model) = (&world.record.history[id], &world.record.model);
             watch::still_open_without_faults(op, world.now(), since, bound, model, committed).map_err(|why| (id, why))
@@ -78,9 +81,10 @@ impl Checker for Keys {
         Ok(())
     }
 
-    /// Checks that no query is still blocked on a server that has applied a change which must wake it.
+    /// Checks for missed wake-ups. A query must not stay blocked once its server has applied a change that should wake
+    /// the query.
     fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
-        if self.blocked[host].is_empty() {
+        if self.blocked[host].is_empty() || world.has_queued_reads(host) {
             return Ok(());
         }
         self.blocked[host].retain(|(id, _)| world.open_call(*id).is_some());

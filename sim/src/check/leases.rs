@@ -1,5 +1,7 @@
-//! Leadership: whoever wins an election meets no server of an earlier term whose lease still lasts by its own clock, and a transfer of leadership that
-//! succeeds has made its target the leader.
+//! Checks leader leases and leadership transfers:
+//!
+//! - When a server wins an election, no server from an earlier term still holds a lease according to its own clock.
+//! - A leadership transfer reports success only if its target became the leader.
 
 use std::collections::BTreeMap;
 
@@ -14,12 +16,13 @@ use crate::kernel::host::server_of;
 use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
 
-/// Watches who leads, and who believes to.
+/// A checker for leases and leadership transfers.
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
-    /// The latest term that each host has led.
+    /// The latest term in which each host was the leader.
     led: BTreeMap<usize, Term>,
-    /// Transfers to a certain server, with the latest term when each began.
+    /// The pending leadership transfers that target a specific server. Each maps to the latest term when the transfer
+    /// started.
     transfers: BTreeMap<CallId, Term>,
 }
 
@@ -30,12 +33,14 @@ impl Checker for Leases {
         if self.led.insert(host, term) == Some(term) {
             return Ok(());
         }
-        // One that was held up may count its votes when a later term has begun. It gets no lease, and commits nothing.
+        // A delayed candidate may count its votes after a later term has begun. Such a candidate gets no lease and
+        // commits nothing, so skip the servers that are in later terms.
         for (other, former) in
             world.agents().filter(|(other, former)| *other != host && former.raft_status().term <= term)
         {
             let (until, now) = (former.raft().lease_until(), world.hosts[other].clock.local(world.now()));
-            // Whoever is alone by the operator's word knows nothing of the others.
+            // If the operator has made a server the only member, that server is unaware of the other servers and its
+            // lease never expires.
             require!(
                 until <= now || until == Instant::NEVER,
                 "lease/no-overlap",

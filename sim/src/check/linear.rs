@@ -1,19 +1,23 @@
-//! Linearizability of each key, from the clients' histories alone: is there an order of all writes and all default and
-//! consistent reads, each at some point between its invocation and its response, in which every response is right?
+//! Checks each key for linearizability, using only the clients' histories.
 //!
-//! The search processes the invocations and responses in the order of time, with the set of all reachable
-//! configurations (Wing and Gong, with Lowe's optimization: an operation is linearized at the latest when it returns).
-//! Four rules keep the set small:
+//! A history is linearizable if its operations can be put in one order that explains every response. Each operation
+//! must take effect between its invocation and its response. The check covers all writes, and all reads in the default
+//! and consistent modes.
 //!
-//! - Values are unique, and a read returns its value's create and modify index. Writes take place in the order of their
-//!   modify indexes, and a created key was absent before.
-//! - Operations that change nothing (reads, and a refused `?cas`) are linearized as soon as they fit. Waiting never
-//!   helps them.
-//! - A write of unknown outcome whose value nobody ever read is equivalent to any other of its kind.
-//! - The same holds for deletes of unknown outcome.
+//! The search processes invocations and responses in time order. It maintains the set of reachable *configurations*,
+//! each of which is a possible state of the key together with the operations linearized so far. This is the algorithm
+//! of Wing and Gong, with Lowe's optimization: an operation is linearized no later than when it returns. Four rules
+//! keep the set small:
 //!
-//! Keys are independent of each other, so each is checked alone. A response about several keys counts for each of them.
-//! `model.rs` and `lock.rs` check the keys of locks.
+//! - Values are unique, and a read returns the value's create and modify index. Writes take effect in the order of
+//!   their modify indexes, and a key must have been absent before it was created.
+//! - Operations that change nothing (reads and failed `?cas` writes) are linearized as early as possible, because
+//!   delaying them never helps.
+//! - All puts with an unknown outcome whose value was never read are interchangeable.
+//! - All deletes with an unknown outcome are interchangeable.
+//!
+//! Keys are independent, so each key is checked separately. A response that covers several keys counts for each of
+//! them. Lock keys are checked by `model.rs` and `lock.rs` instead.
 
 mod witness;
 
@@ -28,30 +32,30 @@ use lictor_core::time::Instant;
 use crate::kernel::history::{Op, OpId, Outcome, entries_of, read_options, writer_of};
 use crate::kernel::oracle::lock::LOCKS;
 
-/// Limit on the number of configurations. Beyond it, the search gives up.
+/// Maximum number of configurations before the search gives up.
 const MAX_CONFIGURATIONS: usize = 50_000;
 
 /// Result of a search.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Finding {
-    /// There is such an order.
+    /// The history is linearizable.
     Linearizable,
-    /// There is none, with an explanation.
+    /// The history is not linearizable, for the given reason.
     Violated(Witness),
-    /// Too many concurrent operations to decide.
+    /// There were too many concurrent operations to decide.
     Undecided,
 }
 
 /// Reason why a history is not linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Witness {
-    /// Description.
+    /// Description of the contradiction.
     pub(crate) what: String,
-    /// Operations that contradict each other, by the times of their ends.
+    /// The operations that contradict each other, ordered by end time.
     pub(crate) operations: Vec<OpId>,
 }
 
-/// Effect of an operation on one key, or its observation.
+/// The effect of an operation on one key: a put, a delete, or a read with its result.
 #[derive(Clone, Copy, Debug)]
 enum Act {
     Put { expected: Option<Index> },
@@ -63,45 +67,46 @@ enum Act {
 struct Step {
     op: OpId,
     act: Act,
-    /// For a write, whether it took place.
+    /// For a write, whether it took effect, or `None` if the outcome is unknown.
     done: Option<bool>,
     start: Instant,
-    /// [`Instant::NEVER`] if the end is unknown.
+    /// The time of the response, or [`Instant::NEVER`] if the outcome is unknown.
     end: Instant,
-    /// Whether it is a write of which only its time is assumed: it takes place then or not at all, with a value that nobody reads.
+    /// Whether this write is vague, meaning that the search knows only its time span. Such a write either takes effect
+    /// within that span or not at all, and its value is never read.
     is_vague: bool,
 }
 
-/// Value of the key.
+/// The state of the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum State {
     Absent,
-    /// The value that this operation wrote.
+    /// The key holds the value written by this operation.
     Written(OpId),
-    /// A value that nobody ever reads.
+    /// The key holds a value that is never read.
     Unread,
 }
 
-/// A reachable configuration of the search.
+/// A state that the search can reach: the key's value and indexes, and the operations that have been linearized so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Configuration {
     state: State,
     /// The key's create index, if a read returned it.
     created: Option<Index>,
-    /// The highest modify index so far that a read returned.
+    /// The highest modify index so far, counting only indexes that a read returned.
     modified: Index,
-    /// Open operations that have taken place, by slot.
+    /// A bit mask with one bit per slot. A bit is set if the open operation in that slot has been linearized.
     linearized: u128,
-    /// Number of deletes of unknown outcome that have taken place.
+    /// The number of linearized deletes whose outcome is unknown.
     deletes_used: u32,
 }
 
-/// Checks a history.
+/// Checks a history for linearizability.
 pub(crate) fn check(history: &[Op]) -> Finding {
     check_within(history, MAX_CONFIGURATIONS)
 }
 
-/// Checks a history, and gives up on a key that needs more than `limit` configurations.
+/// Checks a history for linearizability. Gives up on any key that needs more than `limit` search configurations.
 pub(crate) fn check_within(history: &[Op], limit: usize) -> Finding {
     let mut keys: BTreeSet<Bytes> = BTreeSet::new();
     for op in history {
@@ -112,7 +117,7 @@ pub(crate) fn check_within(history: &[Op], limit: usize) -> Finding {
             _ => {}
         }
     }
-    // Locks also change when sessions end, which no history shows.
+    // Lock keys also change when sessions end, which the history does not record.
     keys.retain(|key| !LOCKS.iter().any(|lock| lock.as_bytes() == &key[..]));
     let mut undecided = false;
     for key in &keys {
@@ -139,7 +144,7 @@ fn check_key(history: &[Op], key: &Bytes, limit: usize) -> Finding {
     }
 }
 
-/// Returns each value's create and modify index, from reads of any kind.
+/// Collects the create and modify index of each value from all reads, including stale reads.
 fn indexes(history: &[Op], key: &Bytes) -> Result<BTreeMap<OpId, (Index, Index)>, Witness> {
     let mut observed: BTreeMap<OpId, (Index, Index)> = BTreeMap::new();
     for (id, op) in history.iter().enumerate() {
@@ -174,7 +179,7 @@ fn indexes(history: &[Op], key: &Bytes) -> Result<BTreeMap<OpId, (Index, Index)>
     Ok(observed)
 }
 
-/// Returns what an operation means for a key, or `None` if nothing.
+/// Converts an operation into a search step for `key`, or returns `None` if the operation is irrelevant to that key.
 fn step(id: OpId, op: &Op, key: &Bytes) -> Option<Step> {
     if !op.concerns(key) {
         return None;
@@ -190,7 +195,7 @@ fn step(id: OpId, op: &Op, key: &Bytes) -> Option<Step> {
         Request::Put { .. } => Act::Put { expected: None },
         Request::Delete { cas, .. } => Act::Delete { expected: *cas },
         Request::DeleteTree { .. } => Act::Delete { expected: None },
-        // `check::expiry` judges these.
+        // `check::expiry` checks these requests.
         Request::PutWithTtl(_) | Request::GetWithTtl { .. } | Request::Page { .. } => return None,
         Request::Get { .. } | Request::List { .. } | Request::Keys { .. } => {
             if read_options(&op.request)?.consistency == Consistency::Stale {
@@ -206,7 +211,7 @@ fn step(id: OpId, op: &Op, key: &Bytes) -> Option<Step> {
 
 /// Reason why a search ended early.
 enum Stuck {
-    /// This operation fits nowhere.
+    /// This operation cannot be linearized at any point.
     At(OpId),
     TooMany,
 }
@@ -217,11 +222,11 @@ struct Search<'a> {
     /// Index of the open step in each slot.
     slots: Vec<Option<usize>>,
     configurations: Vec<Configuration>,
-    /// Whether a put of unknown outcome has begun whose value is never read.
+    /// Whether any unobserved put has started. Such a put has an unknown outcome, and its value is never read.
     unknown_puts: bool,
-    /// Number of deletes of unknown outcome that have begun.
+    /// The number of started deletes whose outcome is unknown.
     unknown_deletes: u32,
-    /// Number of configurations beyond which the search gives up.
+    /// Maximum number of configurations before the search gives up.
     limit: usize,
 }
 
@@ -241,8 +246,8 @@ impl<'a> Search<'a> {
     }
 
     fn run(&mut self) -> Result<(), Stuck> {
-        // At the same time, invocations come first: it is then unknown whether one operation ended before the other one
-        // began.
+        // Invocations sort before responses with the same timestamp, because such operations must be treated as
+        // concurrent.
         let mut moments: Vec<(Instant, bool, usize)> = Vec::new();
         for (n, step) in self.steps.iter().enumerate() {
             moments.push((step.start, false, n));
@@ -320,8 +325,8 @@ impl<'a> Search<'a> {
         if self.configurations.is_empty() { Err(Stuck::At(self.steps[step].op)) } else { Ok(()) }
     }
 
-    /// Removes duplicates. Of configurations that differ only in the number of unknown deletes they used, the one with
-    /// the fewest is enough.
+    /// Removes duplicate configurations. If configurations differ only in `deletes_used`, keeps the one with the lowest
+    /// count.
     fn deduplicate(&mut self) -> Result<(), Stuck> {
         self.configurations.sort_unstable();
         self.configurations
@@ -329,7 +334,7 @@ impl<'a> Search<'a> {
         if self.configurations.len() > self.limit { Err(Stuck::TooMany) } else { Ok(()) }
     }
 
-    /// Finds all configurations that one more write leads to.
+    /// Linearizes one more write in every possible way, and calls `found` with each resulting configuration.
     fn next_configurations(&self, from: Configuration, mut found: impl FnMut(Configuration)) {
         let mut add = |mut next: Configuration| {
             self.linearize_reads(&mut next);
@@ -345,7 +350,8 @@ impl<'a> Search<'a> {
             }
         }
         if self.unknown_puts && from.state != State::Unread {
-            // The put keeps the create index, or creates one that no read returns.
+            // The put keeps the key's create index. If the put creates the key, the index is unknown because no read
+            // returns it.
             let created = if from.state == State::Absent { None } else { from.created };
             add(Configuration { state: State::Unread, created, ..from });
         }
@@ -354,7 +360,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Returns the configuration after a write, if the write could take place with this outcome.
+    /// Applies a write to the configuration `from`, and returns the new configuration. Returns `None` if the write's
+    /// recorded outcome is impossible in `from`.
     fn after(&self, from: Configuration, step: &Step) -> Option<Configuration> {
         match step.act {
             Act::Read(_) => None,
@@ -387,7 +394,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Linearizes reads and refused writes wherever they fit.
+    /// Linearizes all open reads and failed writes that are consistent with the current state.
     fn linearize_reads(&self, configuration: &mut Configuration) {
         for (slot, step) in self.slots.iter().enumerate() {
             let Some(step) = step.map(|step| &self.steps[step]) else { continue };
@@ -409,8 +416,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Returns whether the key was last written at this index; 0 means that it is absent. A client takes indexes from
-    /// its reads, so a value that nobody read has another one.
+    /// Returns whether the key's modify index is `index`, where 0 means that the key is absent. Clients only use
+    /// indexes that they have read, so a value that was never read cannot match.
     fn is_modified_at(&self, state: State, index: Index) -> bool {
         match state {
             State::Absent => index == Index(0),

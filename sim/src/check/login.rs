@@ -1,7 +1,9 @@
-//! A model of the auth methods, logins and tokens of one datacenter, built from what clients sent and received.
+//! A model of one datacenter's auth methods, logins and tokens. The model is built from the clients' requests and
+//! replies.
 //!
-//! The model shares no code with the engine: it knows how each JWT was made, so it never parses or verifies one. A write
-//! without a reply may take effect at any time, so the model tracks what is certain and what is possible.
+//! The model shares no code with the engine. It knows how each JWT was made, so it never parses or verifies a JWT. A
+//! write that got no reply may take effect at any time. The model therefore distinguishes what is certainly true from
+//! what is possibly true.
 
 use std::collections::BTreeSet;
 
@@ -12,23 +14,25 @@ use uuid::Uuid;
 use super::CheckOutcome;
 use super::access::{AccessPlan, DownPolicy, Ledger};
 use crate::event_log::name;
-use crate::kernel::abroad::datacenter_name;
+use crate::kernel::remote::datacenter_name;
 use crate::kernel::{OpenCall, World};
 use crate::require;
 
 /// The default `ClockSkewLeeway`.
 const CLOCK_SKEW: Duration = Duration::from_secs(60);
 
-/// The margin for the drift of a clock between two observations, and for times in whole seconds.
+/// Margin for clock drift between two observations, and for rounding to whole seconds.
 const CLOCK_MARGIN: Duration = Duration::from_secs(2);
 
-/// The time after `token_ttl` in which a deletion reaches all servers of a calm datacenter.
+/// The extra time allowed for a deletion to reach all servers of a fault-free datacenter. This time is added to
+/// `token_ttl`.
 pub(crate) const REVOCATION_SLACK: Duration = Duration::from_secs(3);
 
-/// The number of digits in a mark.
+/// The number of digits in the attempt number that `mark` generates.
 const MARK_DIGITS: usize = 6;
 
-/// The group that [`Binding::Operators`] selects, and the service identity that it grants.
+/// The name of the operators' group. [`Binding::Operators`] selects this group, and grants a service identity with the
+/// same name.
 pub(crate) const OPERATORS: &str = "operators";
 
 /// The creation and deletion of an auth method, a binding rule or a token, as observed by clients.
@@ -43,12 +47,12 @@ pub(crate) struct Existence {
 }
 
 impl Existence {
-    /// Returns whether the object has existed all the time since `since`.
+    /// Returns whether the object has certainly existed for the whole period from `since` until now.
     fn is_certain(&self, since: Instant) -> bool {
         self.created.is_some_and(|at| at <= since) && !self.is_deleting
     }
 
-    /// Returns whether the object may have existed at any time since `since`.
+    /// Returns whether the object may have existed at some point between `since` and now.
     fn is_possible(&self, since: Instant) -> bool {
         self.deleted.is_none_or(|at| at >= since)
     }
@@ -57,9 +61,9 @@ impl Existence {
 /// The meaning of a binding rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Binding {
-    /// Grants the service identity that the JWT names, if it names one.
+    /// Grants the service identity that the JWT names, if the JWT names one.
     Service,
-    /// Grants the service identity [`OPERATORS`] to the members of that group.
+    /// Grants the service identity [`OPERATORS`] to every member of the operators' group.
     Operators,
 }
 
@@ -72,7 +76,7 @@ pub(crate) struct Rule {
     pub(crate) existence: Existence,
 }
 
-/// An auth method. Its name is never used again, and its configuration never changes.
+/// An auth method. Its name is never reused, and its configuration never changes.
 #[derive(Debug)]
 pub(crate) struct Method {
     pub(crate) name: String,
@@ -85,12 +89,13 @@ pub(crate) struct Method {
     pub(crate) existence: Existence,
 }
 
-/// A defect for which a JWT must be rejected at any time.
+/// A defect that always makes a JWT invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flaw {
     NotYetValid,
     UnknownKey,
-    /// The key is that of the methods with the other source of keys.
+    /// The JWT is signed with the wrong key. If the auth method has static keys, the JWT uses the JWKS key. If the
+    /// method uses JWKS, the JWT uses the static key.
     OtherMethodsKey,
     AlteredClaims,
     Unsigned,
@@ -119,23 +124,23 @@ pub(crate) struct Attempt {
 pub(crate) struct Issued {
     pub(crate) secret: String,
     pub(crate) method: usize,
-    /// The time of day at which the token expires.
+    /// The wall-clock time at which the token expires.
     expires: Option<Duration>,
     pub(crate) existence: Existence,
 }
 
-/// A way to find out whether a token works.
+/// A request that tests whether a token is accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Probe {
-    /// The token reads its own record from the leader.
+    /// A request to the leader that reads the token's own record.
     Own,
-    /// The token lists the members, which the agent authorizes from its cache.
+    /// A request that lists the members. The agent authorizes this request from its token cache.
     Members,
-    /// The token lists the services of another datacenter.
+    /// A request that lists the services of another datacenter.
     Remote,
 }
 
-/// The model. Methods, attempts and tokens are identified by their positions.
+/// The login model of one datacenter. Methods, attempts and tokens are identified by their indexes in the vectors.
 #[derive(Debug, Default)]
 pub(crate) struct Model {
     pub(crate) methods: Vec<Method>,
@@ -145,23 +150,25 @@ pub(crate) struct Model {
     checked: usize,
 }
 
-/// Returns the text that a login puts into its `Meta`, by which its log entry is recognized.
+/// Returns the marker that a login attempt puts in its `Meta`, so that the checker can recognize its log entry.
 pub(crate) fn mark(world: &World, attempt: usize) -> String {
     format!("{}{attempt:0MARK_DIGITS$}", mark_prefix(world))
 }
 
-/// The prefix names the datacenter, because a secondary datacenter's log also has the primary's global tokens.
+/// Returns the marker prefix. It includes the datacenter name, because a secondary datacenter's log also contains the
+/// primary's global tokens.
 fn mark_prefix(world: &World) -> String {
     format!("jwt-{}-", datacenter_name(world.datacenter_number()))
 }
 
-/// Returns whether a time of day had passed on the clocks of all agents at the time `at`.
+/// Returns whether every agent's wall clock had passed `time_of_day` by the simulated time `at`.
 fn has_passed(world: &World, time_of_day: Duration, at: Instant) -> bool {
     world.record.shared.lock::<Ledger>().earliest_time_of_day(at) > time_of_day + CLOCK_MARGIN
 }
 
 impl Model {
-    /// Returns the service identities that an attempt gets from the rules for which `counts` holds.
+    /// Returns the service identities that the binding rules grant to a login attempt. The predicate `counts` selects
+    /// the rules to consider.
     fn identities(&self, attempt: &Attempt, counts: fn(&Existence, Instant) -> bool) -> BTreeSet<&'static str> {
         let rules = self.methods[attempt.method].rules.iter().filter(|rule| counts(&rule.existence, attempt.invoked));
         let granted = rules.filter_map(|rule| match rule.binding {
@@ -171,17 +178,18 @@ impl Model {
         granted.collect()
     }
 
-    /// Checks that an attempt was entitled to a token. `evidence` says what shows that it got one.
+    /// Checks that a login attempt was entitled to a token. `evidence` describes how the checker knows that a token was
+    /// issued.
     fn check_entitled(&self, world: &World, number: usize, evidence: &str) -> CheckOutcome {
         let attempt = &self.attempts[number];
         let method = &self.methods[attempt.method];
-        let login = format!("login {number} with the method {} {evidence}", method.name);
+        let login = format!("login {number} with the auth method {} {evidence}", method.name);
         require!(attempt.flaw.is_none(), "login/valid-jwt", [], "{login}, but its JWT has the flaw {:?}", attempt.flaw);
         require!(
             !has_passed(world, attempt.expires + CLOCK_SKEW, attempt.invoked),
             "login/valid-jwt",
             [],
-            "{login}, but its JWT had expired on every clock"
+            "{login}, but its JWT had expired according to every host's clock"
         );
         require!(
             method.existence.is_possible(attempt.invoked),
@@ -198,7 +206,8 @@ impl Model {
         Ok(())
     }
 
-    /// Checks the commands that were committed since the last call: only entitled logins enter the log, and no JWT does.
+    /// Checks the commands committed since the last call. The log may contain only valid logins, and must never contain
+    /// a JWT.
     pub(crate) fn check_log(&mut self, world: &World) -> CheckOutcome {
         let prefix = mark_prefix(world);
         for (index, bytes) in &world.record.commands()[self.checked..] {
@@ -207,14 +216,14 @@ impl Model {
             // The payload of a JWT follows a dot, and begins with `{"` in base64.
             require!(!text.contains(".eyJ"), "login/jwt-not-logged", [Entry(*index)], "entry {index} contains a JWT");
             if let Some(number) = rest.get(..MARK_DIGITS).and_then(|digits| digits.parse().ok()) {
-                self.check_entitled(world, number, &format!("entered the log as entry {index}"))?;
+                self.check_entitled(world, number, &format!("was written to the log as entry {index}"))?;
             }
         }
         self.checked = world.record.commands().len();
         Ok(())
     }
 
-    /// Checks the token that an attempt has received, and records it.
+    /// Checks and records the token that a login attempt has received.
     pub(crate) fn add_token(&mut self, world: &World, number: usize, token: &Token) -> CheckOutcome {
         self.check_entitled(world, number, "succeeded")?;
         let attempt = &self.attempts[number];
@@ -228,7 +237,8 @@ impl Model {
             granted.is_superset(&least) && granted.is_subset(&most) && !has_more,
             "login/exact-permissions",
             [Subject::token(&token.id)],
-            "login {number} got {grants:?}, but the rules grant at least the services {least:?} and at most {most:?}"
+            "login {number} was granted {grants:?}, but according to the binding rules it should get only service \
+             permissions, for at least {least:?} and at most {most:?}"
         );
         let lifetime = details.expires.map(|expires| expires.saturating_sub(details.created));
         require!(
@@ -237,7 +247,7 @@ impl Model {
                 && details.auth_method == method.name,
             "login/token-follows-method",
             [Subject::token(&token.id)],
-            "login {number} got a token with {details:?} from {method:?}"
+            "login {number} got a token with {details:?}, which does not match its auth method {method:?}"
         );
         let existence = Existence { created: Some(world.now()), ..Existence::default() };
         let (secret, method) = (token.id.clone(), attempt.method);
@@ -245,7 +255,8 @@ impl Model {
         Ok(())
     }
 
-    /// Checks that an attempt could be denied for lack of a method or a binding.
+    /// Checks that the denial of a login was justified. A denial is justified if the auth method or a matching binding
+    /// rule may have been missing.
     pub(crate) fn check_denial(&self, number: usize, reason: &str) -> CheckOutcome {
         let attempt = &self.attempts[number];
         let method = &self.methods[attempt.method];
@@ -253,13 +264,13 @@ impl Model {
             !method.existence.is_certain(attempt.invoked) || self.identities(attempt, Existence::is_certain).is_empty(),
             "login/binding-honoured",
             [],
-            "login {number} was denied ({reason}), but the method {} exists and one of its rules matches",
+            "login {number} was denied ({reason}), but the auth method {} exists and one of its binding rules matches",
             method.name
         );
         Ok(())
     }
 
-    /// Checks that a token was allowed to work in a probe that has succeeded.
+    /// Checks a successful probe request. The request's token must still have been valid at that time.
     pub(crate) fn check_use(
         &self,
         world: &World,
@@ -277,21 +288,21 @@ impl Model {
             probe != Probe::Remote || method.is_global,
             "login/local-token-stays-local",
             [Subject::token(&token.secret)],
-            "a local token of the method {} worked in another datacenter",
+            "a datacenter-local token from the auth method {} was accepted in another datacenter",
             method.name
         );
         require!(
             !token.expires.is_some_and(|expires| has_passed(world, expires, call.invoked)),
             "login/token-expires",
             [Host(call.host), Subject::token(&token.secret)],
-            "{host} accepted a token that had expired on every clock ({probe:?})"
+            "{host} accepted a token that had expired according to every host's clock ({probe:?})"
         );
         for (revoked, cause) in [(token.existence.deleted, "logout"), (method.existence.deleted, "method's deletion")] {
             let Some(revoked) = revoked else { continue };
             let is_late = match probe {
                 Probe::Own => call.invoked > revoked,
-                // Faults may extend a cached token, and a secondary datacenter does not see those of the WAN. The drill
-                // covers secondary datacenters.
+                // Faults may extend the life of a cached token, and the simulation of a secondary datacenter has no
+                // knowledge of WAN faults. The access control drill covers secondary datacenters.
                 Probe::Members => {
                     call.invoked > revoked + access.token_ttl() + REVOCATION_SLACK
                         && world.is_primary()

@@ -1,8 +1,8 @@
-//! Checkers of what must hold, outside of the core. They know nothing of the engine's logic; some have a simple
-//! implementation of their own.
+//! Checkers, which verify Lictor's guarantees from outside the engine. They do not reuse the engine's logic, and some
+//! contain a simple reference implementation.
 //!
-//! A checker is a type that implements [`Checker`]. `standard` lists those that watch every run, workloads bring others
-//! along, and a program may add its own with [`Simulation::checker`](crate::run::Simulation::checker).
+//! A checker is a type that implements [`Checker`]. `standard` lists the checkers used in every run. Workloads provide
+//! additional checkers, and you can add your own with [`Simulation::checker`](crate::run::Simulation::checker).
 
 pub(crate) mod access;
 pub(crate) mod budget;
@@ -27,7 +27,7 @@ pub(crate) mod linear;
 pub(crate) mod login;
 pub(crate) mod names;
 pub(crate) mod needless_failures;
-pub(crate) mod news;
+pub(crate) mod propagation;
 pub(crate) mod relay;
 pub(crate) mod session_log;
 pub(crate) mod session_queries;
@@ -44,7 +44,8 @@ pub(crate) use crate::kernel::ensure;
 pub(crate) use crate::kernel::oracle::{acl, lock, model, raft, session};
 use crate::plan::Plan;
 
-/// Returns the checkers that watch every run of a plan. The [record](crate::kernel) checks raft's safety before them.
+/// Returns the checkers used in every run. The [kernel](crate::kernel) checks raft's safety properties before these
+/// checkers run.
 pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
     vec![
         Box::new(stores::Stores::default()),
@@ -59,7 +60,7 @@ pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
         Box::new(gossip::Pool),
         Box::new(catalog::Catalog),
         Box::new(dns::Dns::default()),
-        Box::new(news::News::new(plan)),
+        Box::new(propagation::Propagation::new(plan)),
         Box::new(relay::Relay::new(plan)),
         Box::new(budget::Budget::new(plan)),
         Box::new(needless_failures::NeedlessFailures),

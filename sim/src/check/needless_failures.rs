@@ -1,5 +1,7 @@
-//! In a calm cluster with a leader, no request fails. While most disks are full and nothing else goes wrong, reads still succeed, and
-//! writes fail with that cause.
+//! Checks that requests do not fail needlessly.
+//!
+//! No request may fail in a fault-free cluster that has a leader. Reads must also succeed when most disks are full,
+//! provided that there is no other fault. Failed writes must then report the full disks as the cause.
 
 use lictor_core::agent::Agent;
 use lictor_core::api::{Error, Request};
@@ -12,10 +14,10 @@ use crate::fault::routine::FullDisks;
 use crate::kernel::{Answer, OpenCall, World};
 use crate::violation;
 
-/// Most entries by which a server may lag in a calm cluster.
+/// Maximum number of entries by which a server may lag in a fault-free cluster.
 const IN_TRANSIT: u64 = 20;
 
-/// Watches the errors that clients get.
+/// A checker for the errors returned to clients.
 #[derive(Debug)]
 pub(crate) struct NeedlessFailures;
 
@@ -28,13 +30,13 @@ impl Checker for NeedlessFailures {
         if !names_the_disks && !is_unavailable || involves_other_datacenters(world, call) {
             return Ok(());
         }
-        // A cached read may share a call to the servers that began before it.
+        // A cached read may share an earlier call to the servers.
         if matches!(call.call.request, Request::Cached(_)) {
             return Ok(());
         }
         let has_full_disks = world.sole_fault(FullDisks::KIND.name).is_some();
         let situation = if has_full_disks && is_unavailable && world.is_steady_since(call.invoked) {
-            // A disk that takes no write at all keeps a new leader from committing its first entry.
+            // A disk that rejects all writes prevents a new leader from committing its first entry.
             if world.hosts.iter().any(|host| host.disk.is_blocked && !host.disk.copies_on_write) {
                 return Ok(());
             }
@@ -57,16 +59,16 @@ impl Checker for NeedlessFailures {
     }
 }
 
-/// Returns whether a call depends on a datacenter whose state this world does not know.
+/// Returns whether a call depends on another datacenter. This `World` does not know the state of other datacenters.
 fn involves_other_datacenters(world: &World, call: &OpenCall) -> bool {
-    let is_named = call.abroad.is_some() || call.call.datacenter.is_some();
-    // A secondary datacenter resolves tokens in the primary one.
+    let is_named = call.remote.is_some() || call.call.datacenter.is_some();
+    // A secondary datacenter resolves tokens in the primary datacenter.
     let is_implied = world.plan.is_secondary()
         || matches!(call.call.request.unwrapped(), Request::Prepared(_) | Request::Keyring(_));
     is_named || world.plan.datacenter.is_some() && is_implied
 }
 
-/// Returns whether all members have the leader's log, apart from the entries that are on their way.
+/// Returns whether all raft members have the leader's log, except for entries in transit.
 fn is_caught_up(world: &World) -> bool {
     let Some(leader) = world.leader().and_then(|host| world.agent(host)) else { return false };
     let last = |agent: &Agent| agent.raft().log().last().index.0;
@@ -74,7 +76,8 @@ fn is_caught_up(world: &World) -> bool {
     world.agents().filter(is_member).all(|(_, agent)| last(agent) + IN_TRANSIT >= last(leader))
 }
 
-/// Returns whether a host is a member of the leader's cluster, or a client agent in its pool, and can read its messages.
+/// Returns whether a host belongs to the leader's cluster. A server belongs if it is a raft member and supports the
+/// active protocol version. A client agent belongs if it and the leader see each other as alive.
 fn belongs_to_cluster(world: &World, host: usize, leader: usize) -> bool {
     let (Some(agent), Some(leading)) = (world.agent(host), world.agent(leader)) else { return false };
     let config = &world.hosts[host].config;

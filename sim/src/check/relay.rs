@@ -1,5 +1,8 @@
-//! Gossip is passed on by whoever hears it. In a pool of a few agents the first teller reaches nearly all by itself, and each notices a
-//! failure soon enough: [time](super::news) would only tell in large ones. So this looks at what an agent is about to tell.
+//! Checks that agents relay the gossip that they receive.
+//!
+//! This checker inspects each agent's broadcast queue. The [propagation time](super::news) would reveal missing relays
+//! only in large pools. In a small pool, the original sender reaches almost every agent directly, and each agent soon
+//! detects a failure by itself.
 
 use lictor_core::agent::Agent;
 use lictor_core::gossip::Name;
@@ -12,39 +15,41 @@ use crate::kernel::World;
 use crate::plan::Plan;
 use crate::require;
 
-/// Least number of packets that carry a broadcast. A step that sends so many may be done with it.
+/// The minimum number of times that a broadcast is transmitted. If an agent sends this many packets in one step, the
+/// broadcast may already be complete.
 const TRANSMISSIONS: u64 = 4;
 
-/// Longest time without faults between hearing a user event and reporting it, for which its time must be on the disk.
+/// The deadline for an agent to report a user event that it has received. It applies when there are no faults. The
+/// agent must first persist the event's Lamport time.
 const REPORTED_WITHIN: Duration = Duration::from_secs(2);
 
-/// Watches that agents in company pass on what they hear.
+/// A checker for gossip relaying. Every agent that has live peers must relay the gossip that it receives.
 #[derive(Debug)]
 pub(crate) struct Relay {
-    hosts: Vec<Teller>,
+    hosts: Vec<AgentState>,
 }
 
-/// An agent after its last step, and what it has reported in this one.
+/// An agent's state after its previous step, and the notices from its current step.
 #[derive(Clone, Debug, Default)]
-struct Teller {
+struct AgentState {
     live: usize,
     messages: u64,
-    /// Last time at which it had a user event to tell, or may have had.
-    told_event: Instant,
-    /// Members that have come or gone.
+    /// The last time at which the agent's broadcast queue may have held a user event.
+    event_queued_at: Instant,
+    /// Members that joined, left or failed in this step.
     changed: Vec<Name>,
     has_event: bool,
 }
 
 impl Relay {
     pub(super) fn new(plan: &Plan) -> Self {
-        Self { hosts: vec![Teller::default(); plan.hosts.len()] }
+        Self { hosts: vec![AgentState::default(); plan.hosts.len()] }
     }
 }
 
 impl Checker for Relay {
     fn handle_start(&mut self, _: &mut World, host: usize) -> CheckOutcome {
-        self.hosts[host] = Teller::default();
+        self.hosts[host] = AgentState::default();
         Ok(())
     }
 
@@ -63,14 +68,14 @@ impl Checker for Relay {
 
     fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         let Some(pool) = world.agent(host).map(Agent::gossip) else { return Ok(()) };
-        let (teller, messages) = (&mut self.hosts[host], world.hosts[host].work.messages);
-        let is_done = teller.live.min(pool.live()) <= 1
-            || messages - teller.messages >= TRANSMISSIONS
+        let (state, messages) = (&mut self.hosts[host], world.hosts[host].work.messages);
+        let is_done = state.live.min(pool.live()) <= 1
+            || messages - state.messages >= TRANSMISSIONS
             || world.hosts[host].leaving.is_some();
-        // Between several changes it may have been alone.
-        if let [name] = &teller.changed[..]
+        // If several members changed in one step, the agent may have had no peers between those changes.
+        if let [name] = &state.changed[..]
             && !is_done
-            && teller.live != pool.live()
+            && state.live != pool.live()
         {
             require!(
                 pool.broadcasts().members.is_about(name),
@@ -81,19 +86,19 @@ impl Checker for Relay {
             );
         }
         if is_done || !pool.broadcasts().events.is_empty() {
-            teller.told_event = world.now();
+            state.event_queued_at = world.now();
         }
-        if teller.has_event && world.plan.faults.is_empty() {
+        if state.has_event && world.plan.faults.is_empty() {
             require!(
-                world.now().since(teller.told_event) <= REPORTED_WITHIN,
+                world.now().since(state.event_queued_at) <= REPORTED_WITHIN,
                 "gossip/event-relayed",
                 [Host(host)],
                 "{} did not gossip a user event that it received",
                 event_log::name(host)
             );
         }
-        teller.changed.clear();
-        (teller.live, teller.messages, teller.has_event) = (pool.live(), messages, false);
+        state.changed.clear();
+        (state.live, state.messages, state.has_event) = (pool.live(), messages, false);
         Ok(())
     }
 }

@@ -1,5 +1,5 @@
-//! Times of sessions and lock delays in the committed log: no session ends early or lives too long, whoever leads, and no
-//! lock is free before its delay is over.
+//! Checks the timing of sessions and lock delays in the committed log. No session may expire too early or too late,
+//! even across leader changes, and no lock may be acquired before its lock delay ends.
 
 use lictor_core::id::Index;
 use lictor_core::time::Duration;
@@ -11,10 +11,10 @@ use super::{CheckOutcome, Checker};
 use crate::event_log::Kind;
 use crate::kernel::{World, log_event};
 
-/// Time until a session ends, in addition to clock drift and changes of the leader.
+/// Extra time allowed for a session to expire, beyond the allowances for clock drift and leader changes.
 const SLACK: Duration = Duration::from_secs(4);
 
-/// Follows the committed changes of sessions and locks.
+/// A checker that follows the committed changes to sessions and locks.
 #[derive(Debug, Default)]
 pub(crate) struct SessionLog;
 
@@ -58,7 +58,8 @@ impl SessionLog {
     }
 }
 
-/// Describes what the entry of this index has done. Returns `None` for a new lock, which the kernel records.
+/// Describes a session event at `index` for the event log. Returns `None` for a lock acquisition, which the kernel
+/// logs.
 fn describe(model: &Model, index: Index, event: &SessionEvent) -> Option<String> {
     let text = String::from_utf8_lossy;
     Some(match event {
@@ -94,9 +95,9 @@ impl Checker for SessionLog {
         Self::follow(world)
     }
 
-    /// Checks that sessions expire without faults if nobody renews them.
+    /// Checks that a session expires during a fault-free period if it is not renewed.
     fn check_calm(&mut self, world: &mut World) -> CheckOutcome {
-        // The renewals of the jobs' sessions are not recorded.
+        // The sessions of remote execution jobs are renewed without the renewals being recorded.
         let Some(liveness) =
             world.record.liveness_since.filter(|_| !world.plan.has("exec") && !world.plan.has("rollouts"))
         else {

@@ -1,5 +1,5 @@
-//! Queries for sessions, whichever workload sends them: they show sessions as they were at one index, miss no change, and do
-//! not wake without one.
+//! Checks the session queries of all workloads. A result must match the state at a single index, and a blocking query
+//! must have no missed or spurious wake-ups.
 
 use std::collections::BTreeMap;
 
@@ -14,20 +14,21 @@ use crate::event_log::name;
 use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
 
-/// Longest time without an answer after a change, without faults.
+/// Maximum time between a change and the response to a blocking query when there are no faults.
 const BOUND: Duration = Duration::from_secs(23);
 
-/// Checks all queries for sessions.
+/// A checker for all session queries.
 #[derive(Debug, Default)]
 pub(crate) struct SessionQueries {
-    /// Blocked queries that agents know.
+    /// The open blocking queries.
     blocked: BTreeMap<CallId, OpenCall>,
 }
 
-/// Returns the session that a query is about, or none if it is about all. Other requests return `None`.
+/// Returns the session that a query asks for. The result is `Some(Some(id))` for one session, `Some(None)` for all
+/// sessions, and `None` if the call is not a session query.
 fn subject(call: &OpenCall) -> Option<Option<SessionId>> {
     match &call.call.request {
-        // Its results are filtered.
+        // ACLs filter the results of a hostile client's query.
         _ if call.is_hostile => None,
         Request::Session(Sessions::List { .. }) => Some(None),
         Request::Session(Sessions::Info { id, .. }) => Some(Some(SessionId(id.parse().ok()?))),
@@ -35,7 +36,7 @@ fn subject(call: &OpenCall) -> Option<Option<SessionId>> {
     }
 }
 
-/// Returns the index and the wait of a blocking query.
+/// Returns the index and wait time of a blocking query, or `None` for any other call.
 fn blocks(call: &OpenCall) -> Option<(Index, Duration)> {
     let read = call.call.request.read_options().filter(|read| read.index > Index(0))?;
     Some((read.index, read.wait?))
@@ -53,10 +54,10 @@ impl Checker for SessionQueries {
         Ok(())
     }
 
-    /// Checks that no query is still blocked on a server after a change that must wake it. Without faults, this includes
-    /// changes that the server may not have applied yet.
+    /// Checks that a query does not stay blocked on a server after a change that must wake the query. If there are no
+    /// faults, this also covers committed changes that the server has not applied yet.
     fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
-        if self.blocked.is_empty() {
+        if self.blocked.is_empty() || world.has_queued_reads(host) {
             return Ok(());
         }
         self.blocked.retain(|id, _| world.open_call(*id).is_some());

@@ -1,5 +1,5 @@
-//! A store that was loaded from a snapshot must equal the one that the log describes: the same entries with the same
-//! indexes, and the same tombstones.
+//! Checks that a store matches the committed log, for example after loading a snapshot. The store must have the
+//! entries, indexes and tombstones that the log implies.
 
 use std::sync::Arc;
 
@@ -51,9 +51,9 @@ pub(crate) fn equals_model(store: &Store, model: &Model) -> CheckOutcome {
             "store/keys-match-log",
             [],
             "the entries under {about:?} do not match the committed log: {}",
-            named(entries)
+            describe_entries(entries)
         );
-        // What is not there may have been among the deletions that the store has forgotten.
+        // A key can also be absent because the store has already reaped its tombstone.
         let is_there = is_key && !entries.is_empty();
         let forgotten = if is_there { Index(0) } else { model.forgotten_at(at) };
         let changed = model.last_change(concerns, at).max(forgotten);
@@ -65,7 +65,7 @@ pub(crate) fn equals_model(store: &Store, model: &Model) -> CheckOutcome {
             answer.changed
         );
     }
-    sessions_are(store, model)?;
+    check_sessions(store, model)?;
     require!(
         model.ignores_tokens || store.tokens().map(|token| &**token).eq(model.tokens.all(at)),
         "store/tokens-match-log",
@@ -85,8 +85,8 @@ pub(crate) fn equals_model(store: &Store, model: &Model) -> CheckOutcome {
     Ok(())
 }
 
-/// Describes entries by all but the rest of long values, whose first bytes tell who wrote them.
-fn named(entries: &[Arc<Entry>]) -> String {
+/// Formats entries for an error message. Values are truncated to their first bytes, which identify the writer.
+fn describe_entries(entries: &[Arc<Entry>]) -> String {
     let one = |entry: &Arc<Entry>| {
         let Entry { key, value, create_index, modify_index, session, .. } = &**entry;
         let (key, begin) = (key.escape_ascii(), value[..value.len().min(8)].escape_ascii());
@@ -96,8 +96,8 @@ fn named(entries: &[Arc<Entry>]) -> String {
     entries.iter().map(one).collect::<Vec<_>>().join("; ")
 }
 
-/// Compares sessions and lock delays.
-fn sessions_are(store: &Store, model: &Model) -> CheckOutcome {
+/// Checks that the store's sessions and lock delays match the model.
+fn check_sessions(store: &Store, model: &Model) -> CheckOutcome {
     let at = store.index();
     require!(
         store.sessions().map(|session| &**session).eq(model.sessions.alive_at(at)),

@@ -1,7 +1,7 @@
 //! Every version of each datacenter's store, rebuilt from the committed log.
 //!
-//! Models take only the raw rows from these versions, and compute the expected response themselves. A response is correct if it matches
-//! one of the versions that a server could have had during the call.
+//! The checkers' models take only the raw rows from these versions, and compute the expected response themselves. A
+//! response is correct if it matches at least one version that a server could have had during the call.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use lictor_core::time::Instant;
 use super::{CheckOutcome, Checker};
 use crate::kernel::World;
 
-/// The histories by the name of their datacenter.
+/// The store histories, by datacenter name.
 #[derive(Default)]
 struct Histories(BTreeMap<String, History>);
 
@@ -22,9 +22,11 @@ struct Histories(BTreeMap<String, History>);
 struct History {
     /// The empty store, followed by the store after each committed command.
     versions: Vec<Arc<Store>>,
-    /// The lowest index that a running server has published, recorded whenever it changes.
+    /// The progress of the slowest running server. A time and an index are added whenever the lowest published index
+    /// changes.
     slowest: Vec<(Instant, Index)>,
-    /// Indexes that every linearizable read must reflect, if it begins later.
+    /// The time and index of each acknowledged write. A linearizable read that starts after that time must reflect the
+    /// write's index.
     acknowledged: Vec<(Instant, Index)>,
 }
 
@@ -61,7 +63,8 @@ impl StoreHistory {
         });
     }
 
-    /// Returns the consecutive versions that a call which began at `since` may have seen, newest first.
+    /// Returns all store versions that a call may have observed, newest first. `since` is the time at which the call
+    /// started.
     pub(crate) fn versions(world: &World, datacenter: &str, since: Instant, is_stale: bool) -> Vec<Arc<Store>> {
         Self::follow(world);
         with_history(world, datacenter, |history| {

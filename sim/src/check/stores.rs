@@ -1,5 +1,8 @@
-//! Stores and logs: each store is what a simple model makes of the committed log, also after a snapshot; a power loss at any
-//! time would leave what a server relies on; and in the end all servers have the same.
+//! Checks the servers' stores and logs:
+//!
+//! - Each store matches a simple model applied to the committed log, even after a snapshot is loaded.
+//! - A power loss at any time would preserve all data that the server relies on.
+//! - At the end of a run, all servers have the same log and store.
 
 use bytes::Bytes;
 use lictor_core::agent::Agent;
@@ -17,19 +20,20 @@ use crate::kernel::history::{Outcome, describe_outcome, entries_of};
 use crate::kernel::host::{persisted, recover};
 use crate::{require, violation};
 
-/// Number of compactions per check of a disk, because reading a whole disk takes time.
+/// Number of compactions between two disk checks. Reading a whole disk is too slow to do every time.
 const DISK_CHECKED_EVERY: u64 = 4;
 
-/// Time after which stores that were equal are compared again without a new entry: they still write what large changes have left.
+/// The interval between store comparisons while the log does not grow. Stores can change even without a new entry,
+/// because they apply the remainder of a large change in the background.
 const COMPARED_EVERY: Duration = Duration::from_secs(2);
 
-/// Compares stores with the model, and disks with what servers rely on.
+/// A checker that compares stores with the model and verifies the durability of the data on disk.
 #[derive(Debug, Default)]
 pub(crate) struct Stores {
-    /// Logs that were replaced by another server's snapshot, and logs that were compacted, as last seen.
+    /// Number of snapshot installs at the last step. `compactions` is the corresponding number of log compactions.
     installs: u64,
     compactions: u64,
-    /// Index and time at which all stores were last found equal.
+    /// The index and time of the last comparison that found all stores equal.
     equal_at: Option<(Index, Instant)>,
 }
 
@@ -51,7 +55,8 @@ impl Checker for Stores {
         Ok(())
     }
 
-    /// Checks that a vote is on the disk when it leaves: the next write would bring it there, before most crashes.
+    /// Checks that a vote is on disk before the vote is sent. Random crashes would rarely expose a violation, because
+    /// the next write would persist the vote.
     fn handle_message(&mut self, world: &mut World, server: usize, envelope: &Envelope) -> CheckOutcome {
         match envelope.body {
             Body::Raft(Message { kind: MessageKind::VoteReply { granted: true }, .. }) => {
@@ -86,7 +91,7 @@ impl Checker for Stores {
             let list = Request::List { prefix: Bytes::new(), read: read.clone() };
             let call = Call { token, ..Call::new(list.clone()) };
             let local = target.clock.local(world.now());
-            // The view of a secondary datacenter cannot resolve a token.
+            // A view in a secondary datacenter cannot resolve tokens.
             let reply = target.view.as_ref().and_then(|view| match world.plan.is_secondary() {
                 true => view.store().read(&list).map(|result| result.reply),
                 false => view.answer(local, &call),
@@ -114,14 +119,15 @@ impl Checker for Stores {
         Ok(())
     }
 
-    /// As long as the catalog, sessions or members change, so do the logs.
+    /// Allows extra time for the catalog, sessions and members to settle, because their changes keep adding log
+    /// entries.
     fn time_to_converge(&self, world: &World) -> Duration {
         let pieces = if world.plan.snapshots.is_some() { world.election_time() * 60 } else { Duration::ZERO };
         world.settling_time() + pieces + world.time_to_register() + world.time_to_finish()
     }
 }
 
-/// Checks that an agent's store equals the state that the log describes.
+/// Checks that an agent's store matches the committed log.
 pub(crate) fn check_store(world: &World, host: usize) -> CheckOutcome {
     let Some(agent) = world.agent(host) else { return Ok(()) };
     let server = world.hosts[host].server;
@@ -136,7 +142,7 @@ pub(crate) fn check_store(world: &World, host: usize) -> CheckOutcome {
     })
 }
 
-/// Checks that a power loss now would lose nothing.
+/// Checks that a power loss at this moment would not lose data that the server relies on.
 fn check_disk(world: &World, host: usize) -> CheckOutcome {
     let target = &world.hosts[host];
     if target.disk.is_lying() {

@@ -1,4 +1,4 @@
-//! A model of transactions on keys and on the catalog, with their results and Consul's error texts.
+//! A model of transactions on keys and on the catalog. The model predicts their results and Consul's error texts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,13 +14,13 @@ use lictor_core::store::Store;
 use super::CheckOutcome;
 use crate::require;
 
-/// The prefix of the keys that the model follows.
+/// The prefix of the keys that the model tracks.
 pub(crate) const PREFIX: &str = "txn/";
 
-/// The prefix of the nodes that the model follows.
+/// The prefix of the nodes that the model tracks.
 const NODE_PREFIX: &str = "ext-txn";
 
-/// The keys, each with the form in which Go quotes it.
+/// The test keys, each with its Go-quoted form.
 pub(crate) const KEYS: [(&[u8], &str); 7] = [
     (b"txn/a", r#""txn/a""#),
     (b"txn/a::b", r#""txn/a::b""#),
@@ -31,17 +31,17 @@ pub(crate) const KEYS: [(&[u8], &str); 7] = [
     (b"txn/", r#""txn/""#),
 ];
 
-/// The kind of a record, its node and its ID, in lowercase.
+/// The identity of a catalog record: its kind, its node name and its ID, in lowercase.
 type Path = (&'static str, String, String);
 
-/// The rows that the model follows.
+/// The rows that the model tracks.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Rows {
     pub(crate) keys: BTreeMap<Bytes, Entry>,
     records: BTreeMap<Path, Record>,
 }
 
-/// The outcome that the model expects. Each error is given by a part of its text.
+/// The outcome that the model expects. Each expected error is given as a substring of its message.
 #[derive(Debug, Default)]
 struct Expected {
     results: Vec<OpResult>,
@@ -58,7 +58,8 @@ impl Expected {
     }
 }
 
-/// Checks an outcome and its effect. `versions` are the stores during the call, newest first.
+/// Checks a transaction's outcome and its effect on the store. `versions` holds the versions of the store during the
+/// call, newest first.
 pub(crate) fn check(versions: &[Arc<Store>], request: &Request, outcome: &Outcome) -> CheckOutcome {
     let skips_log = request.is_read_only() || request.ops.iter().any(|op| malformed(op).is_some());
     let is_explained = match skips_log {
@@ -104,7 +105,8 @@ fn run(store: &Store, index: Index, ops: &[Op]) -> Expected {
     }
 }
 
-/// Returns the error of an operation that is invalid in any state. It keeps the whole transaction out of the log.
+/// Returns the expected error if an operation is invalid regardless of the store's state. A transaction with such an
+/// operation never enters the log.
 fn malformed(op: &Op) -> Option<&'static str> {
     let CatalogOp { verb, record } = match op {
         Op::Kv(op) => return (op.key.is_empty() && op.verb != Verb::DeleteTree).then_some("Must provide key"),
@@ -168,7 +170,7 @@ impl Rows {
         rows
     }
 
-    /// Returns the modify index of the record that an operation names, or 0.
+    /// Returns the modify index of the stored record that matches `record`, or 0 if there is none.
     pub(crate) fn modify_index(&self, record: &Record) -> Index {
         self.find(record).map_or(Index(0), |found| indexes(found).1)
     }
@@ -267,7 +269,7 @@ impl Rows {
         }
     }
 
-    /// Returns a record as a result shows it: a check has the tags of its service.
+    /// Returns a record as it appears in a transaction result. In results, a check includes the tags of its service.
     fn shown(&self, record: Record) -> Record {
         let Record::Check(check) = &record else { return record };
         let service_tags = self.service_of(check).and_then(|service| service.tags.clone()).unwrap_or_default();
@@ -310,7 +312,7 @@ impl Rows {
         }
     }
 
-    /// Fills in the fields of a record that follow from others. Fails if its node or service is missing.
+    /// Fills in the derived fields of a record. Fails if the record's node or service is missing.
     fn completed(&self, record: &Record) -> Result<Record, String> {
         let node = match self.records.get(&("Node", path_of(record).1, String::new())) {
             Some(Record::Node(node)) => Ok(node.name.clone()),

@@ -1,7 +1,8 @@
-//! Transactions: one takes place as a whole or not at all, at one index, and its results are of one index.
+//! Checks that transactions are atomic. A transaction takes effect at a single index or not at all, and all its results
+//! come from that index.
 //!
-//! Clients move money between accounts, and the sum must stay the same. This shows from the clients' view alone whether
-//! transactions are atomic.
+//! Clients transfer money between accounts, and the total must stay constant. This tests atomicity using only the
+//! clients' observations.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use lictor_core::api::kv::Entry;
@@ -13,7 +14,7 @@ use super::model::{Model, Row};
 use crate::kernel::history::writer_of;
 use crate::require;
 
-/// Returns an account's value: the writer, which makes values unique, and the balance.
+/// Encodes an account's balance as a stored value. The value includes the writer's ID, so that it is unique.
 pub(crate) fn balance_of(writer: usize, balance: u64) -> Bytes {
     let mut value = BytesMut::with_capacity(16);
     value.put_u64_le(writer as u64);
@@ -27,7 +28,7 @@ pub(crate) fn balance(entry: &Entry) -> u64 {
     bytes.map_or(0, u64::from_le_bytes)
 }
 
-/// Checks that a read of all accounts shows the whole sum, at whatever index.
+/// Checks that a read of all accounts returns the expected total, regardless of the read's index.
 pub(crate) fn nothing_is_lost(entries: &[&Entry], accounts: usize, sum: u64) -> CheckOutcome {
     if entries.is_empty() {
         return Ok(());
@@ -43,7 +44,8 @@ pub(crate) fn nothing_is_lost(entries: &[&Entry], accounts: usize, sum: u64) -> 
     Ok(())
 }
 
-/// Checks the response to a transaction with these writes. Returns the index at which it took place, if it did.
+/// Checks the response to a transaction with the given writes. Returns the index at which the transaction took effect,
+/// or `None` if it had no effect.
 pub(crate) fn answered(model: &Model, writes: &[(Bytes, Bytes)], outcome: &Outcome) -> Result<Option<Index>, String> {
     let mut places = writes.iter().map(|(key, value)| model.index_of(key, value));
     let first = places.next().flatten();
@@ -71,7 +73,7 @@ pub(crate) fn answered(model: &Model, writes: &[(Bytes, Bytes)], outcome: &Outco
     );
     for result in &outcome.results {
         let OpResult::Kv { entry, with_value } = result else { continue };
-        // For a key that a later operation writes, the result shows the previous row.
+        // If a later operation in the transaction writes the same key, this result shows the row from before the write.
         let rows = [index, Index(index.0 - 1)].map(|at| model.row_at(&entry.key, at));
         let is_right = |(since, row): &(Index, &Row)| {
             row.matches_entry(entry, *since) && (!with_value || row.value == entry.value)
@@ -86,7 +88,7 @@ pub(crate) fn answered(model: &Model, writes: &[(Bytes, Bytes)], outcome: &Outco
     Ok(Some(index))
 }
 
-/// Checks at the end that a failed transaction has written nothing.
+/// Checks, at the end of a run, that none of a failed transaction's writes took effect.
 pub(crate) fn left_nothing(model: &Model, writes: &[(Bytes, Bytes)]) -> CheckOutcome {
     for (key, value) in writes {
         let writer = writer_of(value).unwrap_or_default();

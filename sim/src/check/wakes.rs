@@ -1,4 +1,5 @@
-//! Blocked queries of any kind: a server that has applied a change of what a stale query reads has answered it.
+//! Checks stale blocking queries of every kind for missed wake-ups. A server must answer such a query as soon as it
+//! applies a change to the query's result.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,27 +14,28 @@ use crate::event_log::name;
 use crate::kernel::{OpenCall, World};
 use crate::require;
 
-/// Watches stale queries that are blocked on servers.
+/// A checker for stale blocking queries on servers.
 #[derive(Debug, Default)]
 pub(crate) struct Wakes {
     blocked: BTreeMap<CallId, Blocked>,
 }
 
-/// Blocked query.
+/// A query that is currently blocked.
 #[derive(Debug)]
 struct Blocked {
     host: usize,
     request: Request,
-    /// What it would have shown when it blocked.
+    /// The query's result at the time when it blocked.
     shown: Reply,
-    /// Index up to which that has not changed.
+    /// The index up to which the result is known to be unchanged.
     up_to: Index,
 }
 
-/// Returns what the answer to a request is, and when that has changed.
+/// Evaluates a request on the store. Returns the index of the result's last change, together with the result.
 fn shown(store: &Store, request: &Request) -> Option<(Index, Reply)> {
     let mut answer = StoreQuery::of(request).and_then(|query| store.read(query))?;
-    // A node's modify index moves with its checks, which wakes only those who read the checks.
+    // A node's modify index changes when its checks change, but such a change wakes only the queries that read those
+    // checks.
     let forget = |node: &mut Arc<Node>| Arc::make_mut(node).modify_index = Index(0);
     match &mut answer.reply {
         Ok(Response::NodeServices(Read { value: Some(found), .. })) => forget(&mut found.node),
@@ -43,6 +45,8 @@ fn shown(store: &Store, request: &Request) -> Option<(Index, Reply)> {
         Ok(Response::HealthOf(Read { value: found, .. })) => {
             found.iter_mut().for_each(|instance| forget(&mut instance.node));
         }
+        // This index advances with every log entry.
+        Ok(Response::KvPage(Read { value: page, .. })) => page.store_index = Index(0),
         _ => {}
     }
     Some((answer.changed, answer.reply))
@@ -51,18 +55,18 @@ fn shown(store: &Store, request: &Request) -> Option<(Index, Reply)> {
 impl Checker for Wakes {
     fn handle_call(&mut self, world: &mut World, id: CallId, call: &OpenCall) -> CheckOutcome {
         let request = &call.call.request;
-        // The checker of filters covers refined reads, whose results the store alone does not determine.
+        // The filter checker covers `Refined` reads, whose results do not depend on the store alone.
         let Some(read) = request.read_options().filter(|_| !matches!(request, Request::Refined(_))) else {
             return Ok(());
         };
         let blocks = read.index > Index(0) && read.consistency == Consistency::Stale;
         let config = &world.hosts[call.host].config;
-        // A client agent asks others. With access control, a change may be hidden.
-        if !blocks || !config.server || config.acl.is_on() || call.abroad.is_some() || call.is_hostile {
+        // A client agent forwards the query, and access control may hide a change.
+        if !blocks || !config.server || config.acl.is_on() || call.remote.is_some() || call.is_hostile {
             return Ok(());
         }
         let Some(store) = world.agent(call.host).map(lictor_core::agent::Agent::store) else { return Ok(()) };
-        // Of a server that is behind, the client may know more than it shows.
+        // A lagging server's result may be older than the one that the client already has.
         if store.visible_index() < read.index {
             return Ok(());
         }
@@ -74,7 +78,7 @@ impl Checker for Wakes {
     }
 
     fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
-        if self.blocked.is_empty() {
+        if self.blocked.is_empty() || world.has_queued_reads(host) {
             return Ok(());
         }
         self.blocked.retain(|id, _| world.open_call(*id).is_some());

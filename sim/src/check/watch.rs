@@ -1,9 +1,9 @@
-//! Blocked queries: they miss no change, and do not wake without one.
+//! Checks blocking key-value queries for missed and spurious wake-ups.
 //!
-//! - If a query is answered before its wait ends, the response shows a change after the index that it gave.
-//! - A stale query is answered in the same step in which its server applies such a change.
-//! - Any other query is answered in bounded time in the liveness phase.
-//! - When its wait ends, a query is answered as well.
+//! - A query that returns before its wait time ends must show a change after the requested index.
+//! - A stale query must be answered in the same step in which its server applies such a change.
+//! - Any other query must be answered within a bounded time of the change during the liveness phase.
+//! - Every query must be answered when its wait time ends.
 
 use lictor_core::api::{Consistency, Response};
 use lictor_core::id::Index;
@@ -15,17 +15,18 @@ use crate::event_log::name;
 use crate::kernel::history::{Op, index_of, read_options};
 use crate::{require, violation};
 
-/// Greatest difference between a clock and the world's, in percent: two for each clock, and one for rounding.
+/// The maximum difference between agent clocks and simulated time, in percent. This allows 2 % for each of two clocks,
+/// plus 1 % for rounding.
 const DRIFT_PERCENT: u32 = 5;
 
-/// Checks the response to a blocked query. Returns whether a change woke it.
+/// Checks the response to a blocking query. Returns whether a change woke the query.
 pub(crate) fn answered(op: &Op, at: Instant, response: &Response, model: &Model) -> Result<bool, String> {
     let (Some(wait), Some(read)) = (op.blocks(), read_options(&op.request)) else { return Ok(false) };
     let took = at.since(op.invoked);
     let early = took < wait * (100 - DRIFT_PERCENT) / 100;
     let index = index_of(response).unwrap_or_default();
     let change = model.changed(|key| op.concerns(key), read.index, model.applied());
-    // An index so old that the store has forgotten deletions since is answered at once.
+    // A query returns immediately if the store has reaped tombstones that are newer than the query's index.
     let is_old = read.index < model.forgotten_at(model.applied());
     require!(
         !early || change.is_some() || is_old,
@@ -46,7 +47,8 @@ pub(crate) fn answered(op: &Op, at: Instant, response: &Response, model: &Model)
     Ok(early)
 }
 
-/// Checks a query that is still open after a step of its server.
+/// Checks that a stale query has not missed a change. Called when the query's server has run a step and the query is
+/// still blocked.
 pub(crate) fn still_open(op: &Op, applied: Index, model: &Model) -> CheckOutcome {
     let Some(read) = read_options(&op.request) else { return Ok(()) };
     if read.consistency != Consistency::Stale {
@@ -66,8 +68,8 @@ pub(crate) fn still_open(op: &Op, applied: Index, model: &Model) -> CheckOutcome
     }
 }
 
-/// Checks an operation that is still open in the liveness phase, which began at `since`. `committed` returns when an
-/// index was committed.
+/// Checks that an open operation is not overdue during the liveness phase, which follows the faults. `since` is the
+/// start of that phase. `committed` maps an index to its commit time.
 pub(crate) fn still_open_without_faults(
     op: &Op,
     now: Instant,

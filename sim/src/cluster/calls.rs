@@ -1,4 +1,4 @@
-//! Client calls to agents. The `call` methods return at once with a call ID; the `ask` methods wait for the reply.
+//! Client calls to agents. The `call` methods return a call ID immediately, and the `ask` methods wait for the reply.
 
 use bytes::Bytes;
 use lictor_core::api::{Call, Error, ReadOptions, Reply, Request, Response, agent, kv};
@@ -10,31 +10,33 @@ use crate::kernel::Answer;
 use crate::kernel::effect::Effect;
 use crate::kernel::history::{Outcome, outcome_of_error};
 
-/// Longest time that [`Cluster::wait_for_reply`] waits.
+/// Maximum time that [`Cluster::wait_for_reply`] waits.
 const REPLY_LIMIT: Duration = Duration::from_secs(20);
 
 impl Cluster {
-    /// Writes a key through the running agent with the lowest host number, and waits for the reply.
+    /// Writes a key and waits for the reply. The request goes to the running agent with the lowest host number.
     ///
     /// # Errors
     /// Returns the agent's error, for example if there is no leader.
     ///
     /// # Panics
-    /// If no agent is running, if there is no reply within 20 seconds of virtual time, or if a checker finds a violation.
+    /// Panics if no agent is running, if there is no reply within 20 seconds of virtual time, or if a checker finds a
+    /// violation.
     #[track_caller]
     pub fn put(&mut self, key: &str, value: &str) -> Result<(), Error> {
         let (key, value) = (Bytes::from(key.to_owned()), Bytes::from(value.to_owned()));
         self.ask(self.first_running(), kv::Request::Put { key, value, flags: 0, mode: kv::PutMode::Set }).map(drop)
     }
 
-    /// Reads a key with the default consistency through the running agent with the lowest host number. Returns `None` if the key
-    /// does not exist. Invalid UTF-8 in the value is replaced.
+    /// Reads a key with the default consistency. The request goes to the running agent with the lowest host number.
+    /// Returns `None` if the key does not exist. Invalid UTF-8 in the value becomes U+FFFD.
     ///
     /// # Errors
     /// Returns the agent's error, for example if there is no leader.
     ///
     /// # Panics
-    /// If no agent is running, if there is no reply within 20 seconds of virtual time, or if a checker finds a violation.
+    /// Panics if no agent is running, if there is no reply within 20 seconds of virtual time, or if a checker finds a
+    /// violation.
     #[track_caller]
     pub fn get(&mut self, key: &str) -> Result<Option<String>, Error> {
         let get = kv::Request::Get { key: Bytes::from(key.to_owned()), read: ReadOptions::default() };
@@ -70,16 +72,17 @@ impl Cluster {
         self.call_with(host, Call { token, ..Call::new(request) })
     }
 
-    /// Sends a request for a datacenter, which need not be the agent's own.
+    /// Sends a request for `datacenter`, which may differ from the agent's datacenter.
     #[track_caller]
     pub fn call_in(&mut self, host: u64, datacenter: &str, request: impl Into<Request>) -> CallId {
         self.call_with(host, Call { datacenter: Some(datacenter.to_owned()), ..Call::new(request) })
     }
 
-    /// Sends a call. The agent handles it without time passing, so a reply that needs no network is available on return.
+    /// Sends a call to the agent on `host`. The agent handles the call without advancing time. If the reply needs no
+    /// network traffic, it is therefore available immediately.
     ///
     /// # Panics
-    /// If no agent is running on the host.
+    /// Panics if no agent is running on the host.
     #[track_caller]
     pub fn call_with(&mut self, host: u64, call: Call) -> CallId {
         assert!(self.is_running(host), "no agent is running on host {host}");
@@ -128,7 +131,7 @@ impl Cluster {
     /// Returns the agent's error.
     ///
     /// # Panics
-    /// If there is no reply within 20 seconds.
+    /// Panics if there is no reply within 20 seconds.
     #[track_caller]
     pub fn wait_for_reply(&mut self, call: CallId) -> Reply {
         self.run_until(REPLY_LIMIT, |cluster| cluster.has_reply(call));
@@ -138,13 +141,14 @@ impl Cluster {
         reply
     }
 
-    /// Returns whether a call has a reply that has not been taken.
+    /// Returns whether a call's reply has arrived and has not been taken yet.
     #[must_use]
     pub fn has_reply(&self, call: CallId) -> bool {
         matches!(self.world.directed().answers.get(&call), Some((_, Answer::Reply(_))))
     }
 
-    /// Takes the reply to a call, with the time of its arrival. Returns `None` if the call is open, or if its agent has stopped.
+    /// Takes the reply to a call, with its arrival time. Returns `None` if the call is still open or its agent has
+    /// stopped.
     pub fn take_reply(&mut self, call: CallId) -> Option<(Instant, Reply)> {
         let (at, Answer::Reply(reply)) = self.world.directed_mut().answers.remove(&call)? else { return None };
         let is_unknown = |error: &Error| matches!(outcome_of_error(error.clone()), Outcome::Unknown(_));
@@ -154,7 +158,7 @@ impl Cluster {
         Some((at, reply))
     }
 
-    /// Closes the client's connection of an open call, which then gets no reply.
+    /// Closes the client connection of an open call, so that the call never gets a reply.
     pub fn hang_up(&mut self, call: CallId) {
         if self.world.open_call(call).is_some() {
             self.world.directed_mut().abandoned.insert(call);
@@ -163,13 +167,13 @@ impl Cluster {
         }
     }
 
-    /// Returns whether a call still waits for its reply.
+    /// Returns whether a call is still waiting for its reply.
     #[must_use]
     pub fn is_open(&self, call: CallId) -> bool {
         self.world.open_call(call).is_some()
     }
 
-    /// Returns the calls to running agents that have no reply yet.
+    /// Returns the calls that are still waiting for a reply from a running agent.
     #[must_use]
     pub fn open_calls(&self) -> Vec<CallId> {
         self.world.open_calls().map(|(id, _)| id).collect()

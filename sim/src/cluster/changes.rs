@@ -1,4 +1,5 @@
-//! Reports what a cluster has committed, for callers that judge their own clients.
+//! Reports the key changes that a cluster has committed. External test harnesses use these reports to check their own
+//! clients.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,8 @@ use super::Cluster;
 use crate::kernel::World;
 use crate::kernel::effect::Effect;
 
-/// Time for which a write with an unknown outcome is considered a possible cause of changes.
+/// The retention time of a write with an unknown outcome. During this time, the write counts as a possible cause of
+/// changes.
 const UNKNOWN_OUTCOME_TIME: Duration = Duration::from_secs(180);
 
 /// A committed change of a key.
@@ -24,11 +26,11 @@ pub struct KeyChange {
     pub value: Option<Bytes>,
     /// The session that holds the key's lock after the change.
     pub holder: Option<SessionId>,
-    /// The calls that may have caused the change. The list is empty if the end of a session caused it.
+    /// The calls that may have caused the change. The list is empty if the change was caused by the end of a session.
     pub calls: Vec<CallId>,
 }
 
-/// Follows the committed log.
+/// A reader of the committed log that collects key changes.
 #[derive(Debug, Default)]
 pub(super) struct Follower {
     /// The last entry that was processed.
@@ -49,7 +51,7 @@ impl Follower {
         }
     }
 
-    /// Records that a call cannot cause any further change.
+    /// Records a call's outcome, after which the call cannot cause any further change.
     pub(super) fn handle_outcome(&mut self, world: &World, call: CallId) {
         self.follow(world);
         self.writes.remove(&call);
@@ -82,7 +84,7 @@ impl Follower {
 }
 
 impl Cluster {
-    /// Creates a network without agents, for clients that the caller judges itself.
+    /// Creates an empty network for use with external clients. The caller is responsible for checking those clients.
     ///
     /// The cluster keeps no history of calls, and does not compare replies with a model. It still checks raft's safety
     /// and the expiry of sessions. All agents must belong to one datacenter.
@@ -93,10 +95,10 @@ impl Cluster {
         cluster
     }
 
-    /// Removes and returns the changes of keys that were committed since the last call, oldest first.
+    /// Removes and returns the key changes committed since the last call, oldest first.
     ///
     /// # Panics
-    /// If the cluster was not created by [`for_external_clients`](Self::for_external_clients).
+    /// Panics if the cluster was not created by [`for_external_clients`](Self::for_external_clients).
     pub fn take_changes(&mut self) -> Vec<KeyChange> {
         let follower = self.follower.as_mut().expect("only a cluster for external clients records its changes");
         follower.follow(&self.world);

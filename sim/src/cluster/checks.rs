@@ -1,7 +1,7 @@
 //! Connects the calls of a directed test to the simulator's checkers.
 //!
-//! Random workloads write unique values and know their tokens' rights. A directed test may do anything, so this module decides for each
-//! call which checks apply.
+//! Random workloads write unique values and know their tokens' permissions. A directed test may do anything, so this
+//! module decides for each call which checks apply.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,14 +23,14 @@ use crate::kernel::plan::Plan;
 use crate::kernel::{Answer, Ask, CheckOutcome, Checker, OpenCall, World};
 use crate::{require, violation};
 
-/// Checkers that compare responses with the model of the store. The model does not follow a restore.
+/// Checkers that compare responses with the store model, which does not support restores.
 const MODEL_CHECKERS: [&str; 2] = ["Keys", "SessionQueries"];
 
-/// Most configurations in the search for a linearization of one key. Directed tests run in debug builds, and the `Keys` checker has
-/// already compared every reply with the committed log.
+/// Maximum number of configurations in the linearizability search for one key. The limit is low because directed tests
+/// run in debug builds, and the `Keys` checker has already compared every reply with the committed log.
 const SEARCH_LIMIT: usize = 500;
 
-/// Returns the checkers of one datacenter: those that need neither a random workload nor a liveness phase.
+/// Returns the checkers for one datacenter. Checkers that need a random workload or a liveness phase are left out.
 pub(super) fn checkers(plan: &Plan) -> Vec<Box<dyn Checker>> {
     vec![
         Box::new(stores::Stores::default()),
@@ -50,7 +50,8 @@ pub(super) fn session_checkers() -> Vec<Box<dyn Checker>> {
     vec![Box::new(session_log::SessionLog), Box::new(Renewals)]
 }
 
-/// Records successful session renewals, so that the check of session expiry knows how long each session was promised to live.
+/// A checker that records successful session renewals. The expiry check uses these records to determine each session's
+/// guaranteed lifetime.
 #[derive(Debug)]
 struct Renewals;
 
@@ -66,7 +67,8 @@ impl Checker for Renewals {
 }
 
 impl Cluster {
-    /// Returns a call as the kernel sends it: as an operation of the history, as an ordinary call, or as one whose response the
+    /// Wraps a call for the simulation kernel, and decides how the call is checked. There are three kinds of calls.
+    /// Key-value operations are recorded in the history. Other calls are either ordinary, or have a response that the
     /// model cannot predict.
     pub(super) fn classify(&mut self, host: usize, call: Call) -> Ask {
         if self.follower.is_some() {
@@ -80,7 +82,7 @@ impl Cluster {
             let blocks = read.index > Index(0);
             !is_filtered
                 && (!blocks || read.wait.is_some_and(|wait| wait <= config.limits.max_wait))
-                // A client agent may send each stale read to another server.
+                // A client agent may send each stale read to a different server.
                 && (config.server || read.consistency != Consistency::Stale)
         });
         let is_restore = matches!(call.request, Request::Snapshot(snapshot::Request::Restore { .. }));
@@ -96,7 +98,7 @@ impl Cluster {
         Ask::directed(call, is_kv && is_modelled, !is_modelled)
     }
 
-    /// Checks the history so far, and then switches off the checkers that a restore would confuse.
+    /// Checks the history so far, and then disables the checkers that do not support restores.
     fn stop_modelling(&mut self, host: usize, in_all_groups: bool) {
         let outcome = self.check_history();
         self.require(outcome);
@@ -127,12 +129,13 @@ impl Cluster {
     }
 }
 
-/// Returns whether agents write a key themselves.
+/// Returns whether `key` belongs to remote execution. Agents write such keys themselves.
 fn is_written_by_agents(key: &[u8]) -> bool {
     key.starts_with(DEFAULT_PREFIX.as_bytes())
 }
 
-/// Checks that the log has no more puts of a value than clients have sent, not counting those that were refused.
+/// Checks that no put was applied twice. For each value, the log may contain at most as many puts as clients sent.
+/// Rejected puts are not counted.
 fn check_put_counts(world: &World) -> CheckOutcome {
     let mut left: BTreeMap<(&Bytes, &Bytes), usize> = BTreeMap::new();
     for op in &world.record.history {
@@ -157,10 +160,12 @@ fn check_put_counts(world: &World) -> CheckOutcome {
     Ok(())
 }
 
-/// Returns the part of a history that the search for a linearization can judge, with each value replaced by the number of its writer.
+/// Returns the part of a history that the linearizability search can check. Each value is replaced by the ID of the
+/// operation that wrote it.
 ///
-/// The search identifies writes by their values and knows nothing of locks. So it gets only the keys whose puts are unconditional and
-/// all have different values. The `Keys` checker compares the reads of all keys with the committed log.
+/// The search identifies writes by their values and does not model locks. A key is therefore included only if all of
+/// its puts are unconditional and have distinct values. The `Keys` checker still compares the reads of all keys with
+/// the committed log.
 fn with_unique_values(history: &[Op]) -> Vec<Op> {
     let (mut seen, mut excluded) = (BTreeSet::new(), BTreeSet::new());
     for op in history {
@@ -202,7 +207,8 @@ mod tests {
     use super::*;
     use crate::violation::Violation;
 
-    /// Writes a key twice, reads it after each write, falsifies the history, and returns the rule that the result breaks.
+    /// Writes a key twice and reads it after each write. Then corrupts the history with `falsify` and returns the
+    /// violated rule.
     fn rule_broken_by(falsify: impl FnOnce(&mut [Op])) -> String {
         let mut cluster = Cluster::servers(3);
         for value in ["1", "2"] {
@@ -229,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_put_must_not_be_in_the_log() {
+    fn rejected_put_must_not_be_in_the_log() {
         let refuse = |history: &mut [Op]| history[2].end.as_mut().unwrap().1 = Outcome::Refused(Error::NoLeader);
         assert_eq!(rule_broken_by(refuse), "kv/written-once");
     }

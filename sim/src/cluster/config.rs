@@ -9,7 +9,7 @@ use lictor_core::raft::Configuration;
 use super::index;
 use crate::kernel::host;
 
-/// Returns the ID that the agent on a host has by default.
+/// Returns the default ID of the agent on a host.
 #[must_use]
 pub fn peer_id(host: u64) -> PeerId {
     PeerId::numbered(host)
@@ -39,7 +39,8 @@ pub fn server(host: u64) -> Config {
     Config::new(peer_id(host), format!("n{host}"), address(host))
 }
 
-/// Returns the configuration of a server with `bootstrap_expect`. With 0, the server waits to be added to a cluster.
+/// Returns the configuration of a server whose `bootstrap_expect` setting is `expect`. If `expect` is 0, the server
+/// waits to be added to a cluster.
 ///
 /// The server sends no network coordinates, so the log of an idle cluster does not grow.
 #[must_use]
@@ -56,14 +57,15 @@ pub fn client(host: u64) -> Config {
     Config { server: false, ..expecting_server(host, 0) }
 }
 
-/// Returns the configurations of servers 1 to `count` as the initial members of one cluster. They elect a leader without gossip.
+/// Returns the configurations of servers 1 to `count`, which form the initial members of one cluster. These servers
+/// elect a leader without gossip.
 #[must_use]
 pub fn initial_servers(count: u64) -> Vec<Config> {
     let members = Configuration::new((1..=count).map(|host| (peer_id(host), address(host))));
     (1..=count).map(|host| Config { bootstrap: Some(members.clone()), ..server(host) }).collect()
 }
 
-/// Moves a configuration to a datacenter. A server also listens for WAN gossip, at its [`wan_address`].
+/// Assigns `config` to `datacenter` and returns it. A server then also listens for WAN gossip at its [`wan_address`].
 #[must_use]
 pub fn in_datacenter(datacenter: &str, mut config: Config) -> Config {
     datacenter.clone_into(&mut config.datacenter);

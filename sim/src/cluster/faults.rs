@@ -1,4 +1,4 @@
-//! Faults of hosts, the network and disks. A fault lasts until the test ends it.
+//! Methods that inject host, network and disk faults. A fault lasts until the test ends it.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -8,20 +8,20 @@ use lictor_core::time::Duration;
 use super::{Cluster, Disks, MAX_HOSTS, index};
 use crate::kernel::net::LossyNetwork;
 
-/// Longest additional latency of a delayed packet, in milliseconds.
+/// Maximum additional latency of a delayed packet, in milliseconds.
 const LONGEST_DELAY_MS: u64 = 3_000;
 
-/// The network faults in progress.
+/// The active network faults.
 #[derive(Debug, Default)]
 pub(super) struct NetworkFaults {
-    /// Blocked links, each from one host to another.
+    /// Blocked links, as pairs of source and destination host.
     cut: BTreeSet<(usize, usize)>,
     lossy: Option<LossyNetwork>,
 }
 
 impl Cluster {
-    /// Cuts the power of a host. Any part of its unsynced data may be lost, and its peers get no sign. Open calls to its agent never
-    /// get a reply. Does nothing if the agent is not running.
+    /// Cuts a host's power. Any of its unsynced data may be lost, and its peers are not notified. Open calls to its
+    /// agent never get a reply. Does nothing if the agent is not running.
     pub fn power_off(&mut self, host: u64) {
         self.stop(host, true);
     }
@@ -39,10 +39,10 @@ impl Cluster {
         }
     }
 
-    /// Starts the agent on a host with its last configuration, unless it is running.
+    /// Starts the agent on a host with its last configuration. Does nothing if the agent is already running.
     ///
     /// # Panics
-    /// If no agent was ever [started](Self::start) on the host.
+    /// Panics if no agent was ever [started](Self::start) on the host.
     #[track_caller]
     pub fn power_on(&mut self, host: u64) {
         let target = &self.world.hosts[index(host)];
@@ -52,7 +52,7 @@ impl Cluster {
         }
     }
 
-    /// Cuts the power of a host if its agent is running, and starts the agent again.
+    /// Restarts the agent on a host. If the agent is running, the host first loses power.
     #[track_caller]
     pub fn restart(&mut self, host: u64) {
         self.power_off(host);
@@ -66,12 +66,13 @@ impl Cluster {
         self.settle(outcome);
     }
 
-    /// Suspends the process on a host for the next `time`, as `SIGSTOP` does. Its clock keeps running, and its inputs are queued.
+    /// Suspends the process on a host for `time`, as `SIGSTOP` does. Its clock keeps running, and its inputs are
+    /// queued.
     pub fn pause(&mut self, host: u64, time: Duration) {
         self.world.pause_host(index(host), time);
     }
 
-    /// Blocks the thread of an agent for the next `time`. Other threads keep answering reads from its last published view.
+    /// Blocks an agent's thread for `time`. Other threads keep answering reads from its last published view.
     pub fn stall(&mut self, host: u64, time: Duration) {
         self.world.stall_agent(index(host), time);
     }
@@ -92,7 +93,7 @@ impl Cluster {
         }
     }
 
-    /// Partitions a host from all other hosts on which an agent has been started.
+    /// Partitions a host from all other hosts that have ever run an agent.
     pub fn isolate(&mut self, host: u64) {
         let has_run = |other: &u64| *other != host && self.world.hosts[index(*other)].generation > 0;
         let others: Vec<u64> = (1..=MAX_HOSTS).filter(has_run).collect();
@@ -106,7 +107,8 @@ impl Cluster {
         self.world.disturb();
     }
 
-    /// Sets the range from which each packet's latency is drawn. Packets may overtake each other.
+    /// Sets the range of packet latencies. Each packet gets a random latency in this range, so packets may be
+    /// reordered.
     pub fn set_latency(&mut self, latency: Range<Duration>) {
         self.world.net.set_latency(latency.start, latency.end.saturating_sub(latency.start));
     }
@@ -144,7 +146,8 @@ impl Cluster {
         &mut self.world.directed_mut().disks
     }
 
-    /// Makes the disk of a host full, or frees space on it. Writes to preallocated parts of the log succeed on a full disk.
+    /// Fills a host's disk if `is_full` is set, and otherwise frees its space again. Writes to preallocated parts of
+    /// the log succeed even on a full disk.
     pub fn fill_disk(&mut self, host: u64, is_full: bool) {
         self.world.disturb();
         let full_disks = &mut self.world.directed_mut().full_disks;
@@ -154,7 +157,8 @@ impl Cluster {
         };
     }
 
-    /// Adds a delay to each log write of a host. The disk does not group writes, so they can pile up. A delay of zero ends the fault.
+    /// Adds a delay to each log write on a host. The disk does not batch writes, so they can pile up. A delay of zero
+    /// ends the fault.
     pub fn delay_disk(&mut self, host: u64, delay: Duration) {
         self.world.disturb();
         self.world.hosts[index(host)].disk.syncs_each_write = !delay.is_zero();
@@ -165,7 +169,7 @@ impl Cluster {
         };
     }
 
-    /// Ends all faults of the network and the disks. Latency ranges stay as they are, and so do hosts that are down.
+    /// Ends all network and disk faults. Does not reset the latency range or restart hosts that are down.
     pub fn end_faults(&mut self) {
         self.heal();
         self.change_lossy(|lossy| (lossy.loss_ppm, lossy.duplicate_ppm, lossy.held_ppm) = (0, 0, 0));
@@ -176,7 +180,7 @@ impl Cluster {
     }
 }
 
-/// Converts a percentage to parts per million. More than 100 counts as 100.
+/// Converts a percentage to parts per million. Values above 100 are clamped to 100.
 fn ppm(percent: u32) -> u32 {
     percent.min(100) * 10_000
 }

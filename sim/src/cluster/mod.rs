@@ -1,7 +1,7 @@
 //! Directed tests: a test starts agents, calls them, injects faults and advances virtual time, step by step.
 //!
 //! A [`Cluster`] runs on the same kernel as the seeded scenarios, so a test is deterministic and the simulator's safety
-//! checkers watch every step. A violation panics with its description.
+//! checkers run after every step. A violation causes a panic with the violation's description.
 //!
 //! ```
 //! use lictor_sim::Cluster;
@@ -18,9 +18,10 @@
 //! # Ok::<(), lictor_core::api::Error>(())
 //! ```
 //!
-//! Hosts are numbered from 1 to [`MAX_HOSTS`]. Host `n` has the IP address `10.0.0.n`. The functions [`server`], [`client`] and
-//! their relatives return configurations for it, which a test may change before it [starts](Cluster::start) the agent.
-//! Agents of all datacenters share one network. By default, packets take 1 to 3 ms and disks are instant.
+//! Hosts are numbered from 1 to [`MAX_HOSTS`]. Host `n` has the IP address `10.0.0.n`. Functions such as [`server`] and
+//! [`client`] return a host's configuration, which a test may change before it [starts](Cluster::start) the agent.
+//! Agents of all datacenters share one network. By default, packets take 1 to 3 ms and disk operations complete
+//! instantly.
 //!
 //! The checkers keep a separate record for each gossip pool, and therefore for each datacenter. They check raft's safety and
 //! durability, leases, the stores against a model, the linearizability of KV calls, session expiry, lock delays and blocking
@@ -52,38 +53,38 @@ pub use config::{
     address, client, expecting_server, gossip_address, in_datacenter, initial_servers, peer_id, server, wan_address,
 };
 
-/// Highest number of a host, and of a [`peer_id`].
+/// The highest valid number for a host or a [`peer_id`].
 pub const MAX_HOSTS: u64 = 64;
 
 /// Time that [`Cluster::servers`] gives a new cluster to bootstrap and settle.
 const BOOTSTRAP_TIME: Duration = Duration::from_secs(5);
 
-/// Longest time that [`Cluster::run_until_leader`] waits.
+/// Maximum time that [`Cluster::run_until_leader`] waits.
 const ELECTION_LIMIT: Duration = Duration::from_secs(60);
 
-/// Pause between two attempts of [`Cluster::wait_for`].
+/// Interval at which [`Cluster::wait_for`] polls its condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Simulated agents that a test controls. See the [module documentation](self).
 ///
 /// # Panics
-/// Every method that lets agents run panics if a checker finds a violation, and so does dropping the cluster. Methods that take
-/// a host panic if its number is not between 1 and [`MAX_HOSTS`].
+/// If a checker finds a violation, any method that lets agents run will panic. Dropping the cluster also panics in that
+/// case. Methods that take a host number panic if the number is not between 1 and [`MAX_HOSTS`].
 #[derive(Debug)]
 pub struct Cluster {
     world: World,
     rng: Rng,
     network: faults::NetworkFaults,
-    /// Whether keys have been written by calls that are not in the history of their datacenter.
+    /// Whether the datacenter's operation history is incomplete, because calls outside the history have written keys.
     has_other_writers: bool,
-    /// Groups in which a snapshot is being or has been restored.
+    /// The host groups (gossip pools) in which a snapshot restore has started.
     restored: Vec<usize>,
     /// The record of committed changes, if the cluster is [for external clients](Self::for_external_clients).
     follower: Option<changes::Follower>,
 }
 
 impl Cluster {
-    /// Creates a network without agents. All random choices follow from the seed.
+    /// Creates a network without agents. The seed determines all random choices.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let mut world = World::new(&plan(seed), None, Vec::new(), Vec::new());
@@ -98,10 +99,11 @@ impl Cluster {
         Self::servers_with(1, count, |_| {})
     }
 
-    /// Does the same as [`servers`](Self::servers), with a seed and a change to each server's configuration.
+    /// Starts a cluster like [`servers`](Self::servers), but uses `seed` and applies `configure` to each server's
+    /// configuration.
     ///
     /// # Panics
-    /// If the servers have no leader after five seconds.
+    /// Panics if the servers have no leader after five seconds.
     #[must_use]
     pub fn servers_with(seed: u64, count: u32, configure: impl Fn(&mut Config)) -> Self {
         let mut cluster = Self::new(seed);
@@ -116,11 +118,11 @@ impl Cluster {
         cluster
     }
 
-    /// Starts an agent on the host of `config.address`, with the data on that host's disk. If an agent is running there, the host
-    /// loses power first.
+    /// Starts an agent on the host that has the address `config.address`. The agent uses the data on that host's disk.
+    /// If an agent is already running there, the host loses power first.
     ///
     /// # Panics
-    /// If the address is not the [`address`] of a host, or the ID is not a [`peer_id`] up to [`MAX_HOSTS`].
+    /// Panics if the address is not the [`address`] of a host, or if the ID is not a [`peer_id`] up to [`MAX_HOSTS`].
     pub fn start(&mut self, config: Config) {
         let host = host_at(config.address).map_or(0, |index| index as u64 + 1);
         assert_eq!(config.address, address(host), "the address of {} does not belong to a simulated host", config.name);
@@ -133,7 +135,7 @@ impl Cluster {
         self.start_on(host, config);
     }
 
-    /// Cuts the power of a host, gives it a new IP address, and starts its agent again. Returns the new address for gossip.
+    /// Powers off a host, gives it a new IP address, and restarts its agent. Returns the new gossip address.
     pub fn move_host(&mut self, host: u64) -> std::net::SocketAddr {
         self.power_off(host);
         let target = &mut self.world.hosts[index(host)];
@@ -152,8 +154,8 @@ impl Cluster {
         self.settle(outcome);
     }
 
-    /// Copies the disk of host `of` to `host`, as when a virtual machine is cloned, and starts an agent there. The copy has the ID of
-    /// the original and the given node name.
+    /// Starts an agent on `host` with a copy of another host's disk, as if a virtual machine had been cloned. `of` is
+    /// the host to copy. The new agent has the original's node ID, but its node name is `name`.
     pub fn start_copy(&mut self, of: u64, host: u64, name: &str) {
         self.wipe(host);
         let original = &self.world.hosts[index(of)];
@@ -194,7 +196,7 @@ impl Cluster {
         self.run_until(time, |_| false);
     }
 
-    /// Advances virtual time until a condition holds, but by at most `limit`. Returns whether the condition holds.
+    /// Advances virtual time until `condition` holds or `limit` has elapsed. Returns whether the condition holds.
     pub fn run_until(&mut self, limit: Duration, condition: impl Fn(&Self) -> bool) -> bool {
         let deadline = self.now() + limit;
         while !condition(self) {
@@ -208,21 +210,21 @@ impl Cluster {
         true
     }
 
-    /// Advances virtual time until a running server leads, and returns its host.
+    /// Advances virtual time until a running server is the leader, and returns its host.
     ///
     /// # Panics
-    /// If there is no leader after 60 seconds.
+    /// Panics if there is no leader after 60 seconds.
     #[track_caller]
     pub fn run_until_leader(&mut self) -> u64 {
         self.run_until(ELECTION_LIMIT, |cluster| cluster.leader().is_some());
         self.leader().expect("no leader was elected within 60 seconds")
     }
 
-    /// Polls a condition every 100 ms of virtual time until it holds. Unlike that of [`run_until`](Self::run_until), the condition
-    /// may call agents.
+    /// Polls `condition` every 100 ms of virtual time until it holds. Unlike in [`run_until`](Self::run_until), the
+    /// condition may call agents.
     ///
     /// # Panics
-    /// If the condition does not hold within `limit`. The message contains `what` and all notices.
+    /// Panics if the condition does not hold within `limit`. The message contains `what` and all notices.
     #[track_caller]
     pub fn wait_for(&mut self, what: &str, limit: Duration, condition: impl Fn(&mut Self) -> bool) {
         let start = self.now();
@@ -245,7 +247,7 @@ impl Cluster {
     /// Returns the agent on a host.
     ///
     /// # Panics
-    /// If the agent is not running.
+    /// Panics if the agent is not running.
     #[must_use]
     #[track_caller]
     pub fn agent(&self, host: u64) -> &Agent {
@@ -258,7 +260,8 @@ impl Cluster {
         (1..).zip(&self.world.hosts).filter_map(|(number, host)| Some((number, host.agent.as_ref()?)))
     }
 
-    /// Returns the host of the running leader with the highest term, in any datacenter.
+    /// Returns the host of the leader. If several running servers are leaders, picks the one with the highest term,
+    /// across all datacenters.
     #[must_use]
     pub fn leader(&self) -> Option<u64> {
         let leaders = self.agents().filter(|(_, agent)| agent.raft().is_leader());
@@ -268,7 +271,7 @@ impl Cluster {
     /// Returns the first host with a running server that is not the [leader](Self::leader).
     ///
     /// # Panics
-    /// If there is no such server.
+    /// Panics if there is no such server.
     #[must_use]
     #[track_caller]
     pub fn follower(&self) -> u64 {
@@ -283,13 +286,14 @@ impl Cluster {
         self.world.hosts[index(host)].disk.list().iter().any(|name| name == file)
     }
 
-    /// Returns how often the agents on a host have written or preallocated their raft log.
+    /// Returns the number of raft log writes and preallocations on a host.
     #[must_use]
     pub fn log_writes(&self, host: u64) -> usize {
         self.world.directed().log_writes.get(&index(host)).copied().unwrap_or_default()
     }
 
-    /// Returns the notices that agents have reported to their operators, oldest first, with their hosts.
+    /// Returns the notices that agents have reported to their operators, oldest first. Each notice is paired with its
+    /// host.
     #[must_use]
     pub fn notices(&self) -> &[(u64, Notice)] {
         &self.world.directed().notices
@@ -300,14 +304,14 @@ impl Cluster {
         self.world.directed_mut().notices.clear();
     }
 
-    /// Returns the agents' pending requests about child processes for `exec`. The test plays the processes, through
-    /// [`input`](Self::input).
+    /// Returns the pending child process actions, which agents request for remote execution. The test simulates the
+    /// processes by sending their events through [`input`](Self::input).
     #[must_use]
     pub fn child_actions(&self) -> &[(u64, child::Action)] {
         &self.world.directed().children
     }
 
-    /// Removes and returns the [pending requests about child processes](Self::child_actions).
+    /// Removes and returns the [pending child process actions](Self::child_actions).
     pub fn take_child_actions(&mut self) -> Vec<(u64, child::Action)> {
         std::mem::take(&mut self.world.directed_mut().children)
     }
@@ -317,7 +321,7 @@ impl Cluster {
         std::mem::take(&mut self.world.directed_mut().check_runs)
     }
 
-    /// Starts to record the RPC and raft messages that agents send.
+    /// Starts recording the RPC and raft messages that agents send.
     pub fn record_messages(&mut self) {
         self.world.directed_mut().messages = Some(Vec::new());
     }
@@ -342,7 +346,7 @@ impl Cluster {
         }
     }
 
-    /// Checks the outcome of an action, and then carries out everything that is due without advancing time.
+    /// Panics if `outcome` is a violation, and otherwise processes all due events without advancing time.
     fn settle(&mut self, outcome: CheckOutcome) {
         let mut outcome = outcome.and_then(|()| self.world.deliver_answers());
         while outcome.is_ok() && self.world.next().is_some_and(|next| next <= self.world.now()) {
@@ -380,7 +384,7 @@ fn index(host: u64) -> usize {
     host as usize - 1
 }
 
-/// Returns a plan with idle hosts, perfect clocks and neither workloads nor faults.
+/// Returns a plan with idle hosts and perfect clocks, and without workloads or faults.
 fn plan(seed: u64) -> Plan {
     let host = HostPlan {
         client: true,
@@ -400,7 +404,7 @@ fn plan(seed: u64) -> Plan {
         damage_ppm: 0,
     };
     Plan {
-        // The default of an agent's configuration.
+        // This is the default in an agent's configuration.
         raft_multiplier: 5,
         hosts: vec![host; MAX_HOSTS as usize],
         network,

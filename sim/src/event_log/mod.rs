@@ -1,7 +1,7 @@
-//! The event log: what happened in a run, as a list of events with a kind and a sentence each. The printed log, the
-//! [story and the picture](crate::explain) of a failure are all made of this list.
+//! The event log, which records a run as a list of events, each with a kind and a description. The printed log and the
+//! [failure summary and timeline](crate::explain) are all generated from this list.
 //!
-//! Recording draws no random numbers and schedules nothing, so a run is the same with and without it.
+//! Recording uses no random numbers and schedules no events, so it does not affect the run.
 
 pub(crate) mod request;
 pub(crate) mod response;
@@ -18,101 +18,103 @@ use lictor_core::time::{Duration, Instant};
 pub use text::{Name, name};
 pub(crate) use values::writer_of;
 
-/// The text between the quoted key and the holder in an event of [`Kind::Lock`].
+/// The separator in the description of a [`Kind::Lock`] event. It stands between the quoted key and the lock holder.
 pub(crate) const HELD_BY: &str = " is held by ";
 
-/// Returns the name of a datacenter, given its number from 0.
+/// Returns the name of a datacenter from its zero-based number.
 pub(crate) fn datacenter_name(number: usize) -> String {
     format!("dc{}", number + 1)
 }
 
-/// Amount of detail in an event log. Each level includes those before it.
+/// The level of detail in an event log. Each level includes the levels before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Leaders, members, faults, and what clients were told.
+    /// Leader and membership changes, faults, and responses to clients.
     Cluster,
-    /// Messages, votes, snapshots, and the beginnings of calls.
+    /// Messages, votes, snapshots, and the start of each call.
     Messages,
-    /// Logs, disks, and all that agents report.
+    /// Raft log changes, disk activity, and all agent notices.
     All,
 }
 
-/// Kind of an event, with what a story or a picture needs to know of it.
+/// The kind of an event, with the data that the failure summary and the timeline need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Kind {
     /// A fault begins.
     Fault {
-        /// Its end: the time of the event if it takes none, [`Instant::NEVER`] if it stays.
+        /// The end of the fault. This equals the event's time for an instantaneous fault, and [`Instant::NEVER`] for a
+        /// permanent one.
         until: Instant,
     },
-    /// Something that a fault or a workload has scheduled takes place, mostly the end of a fault.
+    /// A scheduled action runs. Faults and workloads schedule these actions, mostly to end a fault.
     Action,
     /// An agent starts.
     Up,
     /// An agent stops.
     Down,
-    /// A server has another role, term or leader.
+    /// A server's role, term or leader changes.
     Role {
-        /// The role.
+        /// The server's new role.
         role: Role,
-        /// The term.
+        /// The server's current term.
         term: Term,
     },
-    /// A leader says why it steps down.
+    /// A leader steps down and reports the reason.
     StepDown,
-    /// A server gives its vote to another one.
+    /// A server votes for another server.
     Vote {
-        /// The term.
+        /// The term of the vote.
         term: Term,
     },
-    /// The members of raft or of the pool change.
+    /// The raft configuration or the gossip membership changes.
     Members,
     /// A snapshot is taken, sent or installed.
     Snapshot,
-    /// Something happens to entries of a server's log.
+    /// A range of entries in a server's log changes state.
     Log {
-        /// What happens.
+        /// The kind of change.
         change: LogChange,
-        /// First entry.
+        /// The index of the first affected entry.
         first: Index,
-        /// Last entry.
+        /// The index of the last affected entry.
         last: Index,
     },
     /// An agent sends a message. The event's first host is the sender.
     Message {
-        /// Host that it is for, unless that is in another datacenter or nowhere.
+        /// The destination host, or `None` if it is in another datacenter or does not exist.
         to: Option<usize>,
-        /// Whether it belongs to an election or a transfer of leadership.
+        /// Whether the message is part of an election or a leadership transfer.
         is_election: bool,
-        /// Times at which it arrives: none, one or two.
+        /// The arrival times. A lost message has none, and a duplicated message has two.
         arrivals: [Option<Instant>; 2],
     },
-    /// A client begins a call.
+    /// A client starts a call.
     Call {
-        /// The call.
+        /// The call's ID.
         id: CallId,
     },
-    /// A call ends for its client.
+    /// A call ends from the client's point of view.
     Answer {
-        /// The call.
+        /// The call's ID.
         id: CallId,
-        /// When it began.
+        /// The time at which the call started.
         since: Instant,
-        /// How it ended.
+        /// The call's outcome.
         ending: Ending,
     },
-    /// A client does or concludes something between its calls.
+    /// A client does something other than a call, such as drawing a conclusion from earlier replies.
     Client,
-    /// The committed log creates or ends a session or a lock delay.
+    /// A committed log entry starts or ends a session or a lock delay.
     Session,
-    /// A write of the log is handed to a disk, or has reached it.
+    /// A log write is submitted to a disk or completes.
     Disk,
-    /// Anything else.
+    /// Any other event.
     Detail,
-    /// A leader gets a lease, and renews it without a gap.
+    /// A leader acquires a lease and renews it without interruption.
     Lease {
-        /// The end of the last renewal, on the world's clock. It may lie after the end of the run.
+        /// The time at which the lease expires after its last renewal, in simulated time. This may be after the end of
+        /// the run.
         until: Instant,
     },
     /// A session acquires a lock, according to the committed log.
@@ -122,7 +124,7 @@ pub enum Kind {
     },
     /// A fault changes the rate of a host's clock.
     Clock {
-        /// The gain of the clock from now on, in parts per million.
+        /// The clock's new drift, in parts per million. A positive value means that the clock runs fast.
         drift_ppm: i32,
     },
 }
@@ -130,96 +132,96 @@ pub enum Kind {
 /// Role of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It follows, or asks for pre-votes.
+    /// The server is a follower or is requesting pre-votes.
     Follower,
-    /// It asks for votes.
+    /// The server is requesting votes.
     Candidate,
-    /// It leads.
+    /// The server is the leader.
     Leader,
 }
 
-/// Change of entries in a log.
+/// A change in the state of log entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogChange {
-    /// They are in the server's memory.
+    /// The entries were appended to the server's in-memory log.
     Appended,
-    /// The server takes them for durable.
+    /// The server considers the entries durable.
     Durable,
-    /// The server takes them for committed.
+    /// The server considers the entries committed.
     Committed,
-    /// They are removed or replaced.
+    /// The entries were removed or replaced.
     Truncated,
 }
 
-/// End of a call.
+/// The outcome of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
     /// A read was answered.
     Read,
-    /// Any other request was answered.
+    /// A request other than a read was answered.
     Done,
-    /// The request was refused, and has no effect.
+    /// The request was rejected and had no effect.
     Refused,
-    /// The client does not know whether the request has an effect.
+    /// The client does not know whether the request took effect.
     Unknown,
 }
 
-/// Part that an event has in a violation.
+/// The role that an event plays in a violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
-    /// None that is known.
+    /// The event has no known role in the violation.
     None,
-    /// The violation contradicts it.
+    /// The event is evidence of the violation, because the violating event contradicts it.
     Evidence,
-    /// It is the violation.
+    /// The event is the violation itself.
     Violation,
 }
 
-/// Something that happened.
+/// An event in a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Time on the world's clock.
+    /// The simulated time of the event.
     pub at: Instant,
     /// Number of the datacenter, if there are several.
     pub datacenter: Option<usize>,
-    /// Hosts that it concerns. The first one is where it happens.
+    /// The hosts involved. The event occurs on the first host.
     pub hosts: Vec<usize>,
-    /// Its kind.
+    /// The kind of event.
     pub kind: Kind,
-    /// Its part in the violation that ends the run.
+    /// The event's role in the violation that ended the run.
     pub part: Part,
-    /// Description, with long values cut.
+    /// The description, with long values truncated.
     pub text: String,
 }
 
 /// State of a host at the end of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostState {
-    /// Number of its datacenter, if there are several.
+    /// Number of the host's datacenter, if there are several.
     pub datacenter: Option<usize>,
     /// Number of the host.
     pub host: usize,
-    /// Whether it is a server.
+    /// Whether the host is a server.
     pub is_server: bool,
-    /// Whether its agent runs.
+    /// Whether the host's agent is running.
     pub is_up: bool,
-    /// State of raft, on a server that runs.
+    /// The raft status, if the host is a running server.
     pub raft: Option<Status>,
-    /// Remaining time of its leader lease, by its own clock.
+    /// Remaining time of the host's leader lease, according to its own clock.
     pub lease: Option<Duration>,
 }
 
-/// Events of a run, and the state that they led to.
+/// The events of a run and the final state of its hosts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recording {
-    /// Events, by time.
+    /// The events in chronological order.
     pub events: Vec<Event>,
-    /// All hosts at the end.
+    /// The state of each host at the end of the run.
     pub hosts: Vec<HostState>,
 }
 
 impl Kind {
-    /// Returns the lowest level that shows such events.
+    /// Returns the lowest level of detail that includes events of this kind.
     #[must_use]
     pub const fn level(self) -> Level {
         match self {
@@ -244,7 +246,7 @@ impl Kind {
         }
     }
 
-    /// Returns the word that stands before such events.
+    /// Returns the label that precedes events of this kind in the printed log.
     #[must_use]
     pub const fn tag(self) -> &'static str {
         match self {
@@ -274,14 +276,15 @@ impl Kind {
 }
 
 impl Event {
-    /// Delay from which on a message counts as late.
+    /// The minimum delay of a message that counts as late.
     const LATE: Duration = Duration::from_millis(50);
 
-    /// Returns the description with the fate of a message and the datacenter. The description has at most `width` characters.
+    /// Returns the description, truncated to `width` characters. Appends details, such as the datacenter and whether a
+    /// message was delivered.
     #[must_use]
     pub fn sentence(&self, width: usize) -> String {
         let mut sentence = match (self.kind, self.text.split_once(" -> ")) {
-            // A long request must leave room for its response.
+            // Truncate a long request so that its response still fits.
             (Kind::Answer { .. }, Some((request, response))) => {
                 let room = width.saturating_sub(response.chars().count() + 4).max(width / 3 * 2);
                 text::shorten(&format!("{} -> {response}", text::shorten(request, room)), width).into_owned()
@@ -318,7 +321,7 @@ impl Event {
         self.text.rsplit_once(HELD_BY)
     }
 
-    /// Returns when it began: for the end of a call, that is the call's beginning.
+    /// Returns the event's start time. If the event is the end of a call, returns the time at which that call started.
     #[must_use]
     pub const fn since(&self) -> Instant {
         match self.kind {
@@ -342,7 +345,7 @@ impl HostState {
         HostName { host: self.host, datacenter: self.datacenter }
     }
 
-    /// Describes the state in two parts: the role, and the log.
+    /// Returns a description of the host's raft role and a description of its log.
     #[must_use]
     pub fn describe(&self) -> [String; 2] {
         let Some(raft) = &self.raft else {
@@ -365,12 +368,12 @@ impl Recording {
     }
 }
 
-/// Name of a host, such as `n4`, or of one in a certain datacenter, such as `n4.dc2`.
+/// The name of a host, such as `n4`, optionally qualified with its datacenter, such as `n4.dc2`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HostName {
-    /// Number of the host, from 0.
+    /// The zero-based host number.
     pub host: usize,
-    /// Number of the datacenter, from 0.
+    /// The zero-based datacenter number.
     pub datacenter: Option<usize>,
 }
 
@@ -396,16 +399,16 @@ impl fmt::Display for HostName {
     }
 }
 
-/// Selection of events.
+/// Criteria that select events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Filter {
-    /// Amount of detail.
+    /// The level of detail.
     pub level: Level,
-    /// Hosts whose events are wanted, or none for all. Faults of the whole cluster concern each of them.
+    /// The hosts whose events are selected, or empty to select all hosts. Cluster-wide faults match every host.
     pub hosts: Vec<HostName>,
-    /// Earliest time.
+    /// The earliest time to include.
     pub from: Instant,
-    /// Latest time.
+    /// The latest time to include.
     pub to: Instant,
 }
 

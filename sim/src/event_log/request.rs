@@ -1,7 +1,7 @@
 //! Formats requests as a client of the HTTP API would write them, such as `PUT /v1/kv/a?cas=7 "3"`.
 //!
-//! The text is for people. Values are not encoded in Base64, and bodies omit empty fields. Requests that only agents send
-//! have no route, and start with `internal`.
+//! The output is meant for human readers, so values are not encoded in Base64 and bodies omit empty fields. Requests
+//! that only agents send have no route and start with `internal`.
 
 use std::fmt::{self, Display, Write as _};
 
@@ -18,17 +18,17 @@ use serde_json::{Value, json};
 
 use super::values::{self, compact, extended, field, record, time, value};
 
-/// Formats the request of a call, with the datacenter that it is for.
+/// Formats a call's request, including its target datacenter.
 pub(crate) fn call(call: &Call) -> String {
     line(&call.request).params("dc", &call.datacenter).to_string()
 }
 
-/// Formats a request for keys.
+/// Formats a key-value request.
 pub(crate) fn of_keys(request: &kv::Request) -> String {
     line(&Request::Kv(request.clone())).to_string()
 }
 
-/// Formats the request that starts a job of remote execution, without the command.
+/// Formats the request that starts a remote execution job, without the command.
 pub(crate) fn job(options: &Options) -> String {
     let canary = options.canary.as_ref().map(|canary| match canary {
         Canary::Nodes(count) => count.to_string(),
@@ -45,7 +45,7 @@ pub(crate) fn job(options: &Options) -> String {
     put("exec", "").flag("stale", options.stale).params("dc", &options.datacenter).json(&body).to_string()
 }
 
-/// Percent-encodes the bytes that would end a part of a URL, or that are not text.
+/// Percent-encodes URL delimiters, whitespace, control characters and invalid UTF-8.
 pub(crate) fn escape(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
@@ -65,7 +65,7 @@ fn percent_encode(text: &mut String, byte: u8) {
     let _ = write!(text, "%{byte:02X}");
 }
 
-/// A request in one line.
+/// A builder for the one-line form of a request.
 struct Line {
     /// The method and the path.
     start: String,
@@ -84,7 +84,7 @@ impl Line {
         self
     }
 
-    /// Adds a parameter for each value that is not empty.
+    /// Adds the parameter `name` once for each nonempty value.
     fn params(mut self, name: &str, values: impl IntoIterator<Item = impl Display>) -> Self {
         let values = values.into_iter().map(|value| value.to_string()).filter(|value| !value.is_empty());
         self.params.extend(values.map(|value| format!("{name}={}", escape(value.as_bytes()))));
@@ -139,7 +139,7 @@ fn delete(route: &str, name: impl AsRef<[u8]>) -> Line {
     Line::new("DELETE", route, name)
 }
 
-/// Returns a request that has no route.
+/// Returns the line for an internal request, which has no HTTP route.
 fn internal(name: &str) -> Line {
     Line { start: format!("internal {name}"), params: Vec::new(), body: None }
 }
@@ -245,7 +245,7 @@ pub(super) fn catalog_record(record: &Record) -> (&'static str, Value) {
     }
 }
 
-/// Converts a serialized verb such as `"CheckIndex"` to `check-index`. An unknown verb stays as the client wrote it.
+/// Converts a serialized verb such as `"CheckIndex"` to `check-index`. An unknown verb is returned unchanged.
 fn verb_name(verb: &Value) -> String {
     let Some(variant) = verb.as_str() else { return verb["Unknown"].as_str().unwrap_or_default().to_owned() };
     let mut name = String::new();
@@ -546,7 +546,7 @@ fn keyring(request: &keyring::Request) -> Line {
     Line::new(method, "operator/keyring", "").json(&json!({ "Key": key }))
 }
 
-/// Formats a request for a snapshot. The HTTP server transfers an archive in chunks, with one request to the agent each.
+/// Formats a snapshot request. The HTTP server transfers an archive in chunks, with one agent request per chunk.
 fn snapshot(request: &snapshot::Request) -> Line {
     match request {
         snapshot::Request::Save { .. } => get("snapshot", ""),

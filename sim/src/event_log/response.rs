@@ -1,4 +1,5 @@
-//! Formats responses for the event log: the result as JSON without empty fields, followed by the index of a read.
+//! Formats responses for the event log. The result is shown as JSON without empty fields. For a read, the index
+//! follows.
 
 use std::sync::Arc;
 
@@ -20,8 +21,11 @@ pub(crate) fn response(response: &Response) -> String {
         Response::KvKeys(it) => read(it, |keys| keys.iter().map(|key| String::from_utf8_lossy(key)).collect()),
         Response::KvPage(it) => read(it, |page| page.names().map(|key| String::from_utf8_lossy(key)).collect()),
         Response::Changes(read) => {
-            let events =
-                read.value.events.iter().map(|it| format!("{:?} of {} rows at {}", it.kind, it.rows(), it.index));
+            let events = read
+                .value
+                .events
+                .iter()
+                .map(|it| format!("{:?} with {} rows at index {}", it.kind, it.rows(), it.index));
             format!("[{}] index={}", events.collect::<Vec<_>>().join(", "), read.meta.index)
         }
         Response::History(read) => format!("{:?} index={}", read.value, read.meta.index),
@@ -80,7 +84,7 @@ pub(crate) fn response(response: &Response) -> String {
     }
 }
 
-/// Formats a response by its serialized fields.
+/// Formats any response generically, from its serialized fields.
 fn any(response: &Response) -> String {
     let serialized = serde_json::to_value(response).unwrap_or_default();
     let Some(inner) = serialized.as_object().and_then(|variant| variant.values().next()) else {

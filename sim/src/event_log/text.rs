@@ -1,4 +1,4 @@
-//! Text for people: the names of hosts, durations, and values that would fill a screen.
+//! Helpers that format host names, durations and long values for human readers.
 
 use std::borrow::Cow;
 use std::fmt::{self, Write as _};
@@ -8,14 +8,14 @@ use lictor_core::time::{Duration, Instant};
 
 use super::HostName;
 
-/// Most bytes of a value that are shown.
+/// Maximum number of bytes shown for a value.
 pub(super) const VALUE_BYTES: usize = 16;
 
-/// Name of a host or a server in all that the simulator prints.
+/// The display name of a host or server in all simulator output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Name(usize);
 
-/// Returns the name of the host or server with this number: number 0 is `n1`, as its agent calls itself.
+/// Returns the name of the host or server with this number. Number 0 is `n1`, which matches its agent's node name.
 #[must_use]
 pub const fn name(number: usize) -> Name {
     Name(number)
@@ -27,12 +27,12 @@ impl fmt::Display for Name {
     }
 }
 
-/// Returns the names of hosts, with spaces between them.
+/// Returns the hosts' names, separated by spaces.
 pub(crate) fn list(hosts: &[usize]) -> String {
     hosts.iter().map(|host| name(*host).to_string()).collect::<Vec<_>>().join(" ")
 }
 
-/// Finds the names in a text. Returns their places and numbers.
+/// Finds the host names in a text. Returns the byte range and the host number of each.
 fn names(text: &str) -> impl Iterator<Item = (Range<usize>, usize)> {
     let is_word = |c: char| c.is_alphanumeric() || c == '_' || c == '\\';
     text.match_indices('n').filter(move |(at, _)| !text[..*at].ends_with(is_word)).filter_map(move |(at, _)| {
@@ -41,7 +41,7 @@ fn names(text: &str) -> impl Iterator<Item = (Range<usize>, usize)> {
     })
 }
 
-/// Returns the hosts that a text names, each once, in the order of their first mention.
+/// Returns the distinct hosts that a text mentions, in order of first appearance.
 pub(crate) fn hosts_in(text: &str) -> Vec<usize> {
     let mut hosts = Vec::new();
     for (_, host) in names(text) {
@@ -52,8 +52,10 @@ pub(crate) fn hosts_in(text: &str) -> Vec<usize> {
     hosts
 }
 
-/// Names each server after its host. To the engine, a machine with a new disk is a server with the next free number. To a reader it
-/// is `n4'`, the second server on `n4`. `host_of` has the host of each server.
+/// Replaces each server name in a text with a name based on the server's host. `host_of` maps servers to hosts.
+///
+/// The engine treats a machine with a new disk as a new server with the next free number. This function shows the
+/// second server on host `n4` as `n4'`.
 pub(crate) fn rename_servers(text: &str, host_of: &[usize]) -> String {
     let (mut renamed, mut done) = (String::with_capacity(text.len()), 0);
     for (place, server) in names(text) {
@@ -65,7 +67,8 @@ pub(crate) fn rename_servers(text: &str, host_of: &[usize]) -> String {
     renamed + &text[done..]
 }
 
-/// Replaces the IDs of servers beyond the first datacenter, which the engine prints as UUIDs, by their names.
+/// Replaces server UUIDs in a text with server names. The engine prints UUIDs for the servers outside the first
+/// datacenter.
 pub(crate) fn name_peers(text: &str, own_datacenter: Option<usize>) -> String {
     const ZEROS: &str = "00000000-0000-0000-0000-";
 
@@ -84,14 +87,14 @@ pub(crate) fn name_peers(text: &str, own_datacenter: Option<usize>) -> String {
     named
 }
 
-/// Cuts the long values in a text, which `Debug` prints as `b"…"`. Keys stay whole.
+/// Truncates the long byte strings in a text, which `Debug` prints as `b"…"`. Keys are not truncated.
 pub(crate) fn cut_values(text: &str) -> String {
     let (mut cut, mut rest) = (String::new(), text);
     while let Some(at) = rest.find("b\"") {
         let (before, literal) = rest.split_at(at + 2);
         cut += before;
         rest = literal;
-        // A string may end in `b`.
+        // The match may be the closing quote of a string that ends in `b`.
         if !cut[..cut.len() - 2].ends_with([' ', '(', '[']) {
             continue;
         }
@@ -107,7 +110,8 @@ pub(crate) fn cut_values(text: &str) -> String {
     cut + rest
 }
 
-/// Reads a byte string up to its closing quote. Returns its number of bytes, the end of those that are shown, and its end.
+/// Scans a byte string literal up to its closing quote. Returns three values: the number of bytes that the literal
+/// represents, the offset at which to truncate the literal, and the offset of the closing quote.
 fn measure(literal: &str) -> Option<(usize, usize, usize)> {
     let (mut bytes, mut shown, mut at) = (0, 0, 0);
     loop {
@@ -128,7 +132,7 @@ pub(super) fn size(bytes: usize) -> String {
     if bytes < 1024 { format!("{bytes} B") } else { format!("{:.1} KiB", bytes as f64 / 1024.0) }
 }
 
-/// Returns a text with at most `width` characters.
+/// Truncates a text to at most `width` characters.
 pub(crate) fn shorten(text: &str, width: usize) -> Cow<'_, str> {
     if text.len() <= width || text.chars().nth(width).is_none() {
         return Cow::Borrowed(text);
@@ -136,7 +140,7 @@ pub(crate) fn shorten(text: &str, width: usize) -> Cow<'_, str> {
     Cow::Owned(text.chars().take(width.saturating_sub(1)).chain(['…']).collect())
 }
 
-/// Breaks a text into lines of about `width` characters, between its words.
+/// Wraps a text at word boundaries into lines of about `width` characters.
 pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split(' ') {
@@ -148,7 +152,7 @@ pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// Returns a duration with about three digits.
+/// Formats a duration with about three significant digits.
 pub(crate) fn span(duration: Duration) -> String {
     let (value, unit) = match duration.as_micros() {
         ..1_000 => return format!("{} µs", duration.as_micros()),
@@ -165,13 +169,13 @@ pub(crate) fn span(duration: Duration) -> String {
     format!("{} {unit}", (value * scale).round() / scale)
 }
 
-/// Returns a time in seconds, down to the millisecond.
+/// Formats a time in seconds, with millisecond precision.
 pub(crate) fn seconds(at: Instant) -> String {
     let ms = at.as_nanos() / 1_000_000;
     format!("{}.{:03}", ms / 1_000, ms % 1_000)
 }
 
-/// Returns parts per million as a percentage.
+/// Formats parts per million as a percentage.
 pub(crate) fn percent(ppm: impl Into<f64>) -> String {
     format!("{} %", ppm.into() / 1e4)
 }
@@ -200,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn long_values_are_cut_and_keys_are_not() {
+    fn long_values_are_truncated_but_keys_are_not() {
         let (key, value) = (Bytes::from("k".repeat(20)), Bytes::from(b"\x10\"".repeat(512)));
         let text = format!("\"job\" Put {{ key: {key:?}, value: {value:?}, other: b\"short\" }}");
         let shown = r#"\x10\""#.repeat(8);

@@ -1,4 +1,4 @@
-//! Values and JSON bodies in the event log.
+//! Formats values and JSON bodies for the event log.
 
 use std::fmt::Write as _;
 
@@ -10,29 +10,32 @@ use serde_json::{Map, Value, json};
 
 use super::text::{VALUE_BYTES, size};
 
-/// Limit of the numbers of writers. Eight characters of text are a greater number.
-const MOST_WRITERS: usize = 1 << 56;
+/// The upper bound for an operation ID. Written values can start with such an ID. Eight bytes of text always decode to
+/// a larger number, so text is never mistaken for an ID.
+const WRITER_LIMIT: usize = 1 << 56;
 
-/// Most characters of a text value that are shown.
+/// Maximum number of characters shown for a text value.
 const TEXT_CHARACTERS: usize = 64;
 
-/// The only key of an object that stands for text which is already formatted.
+/// The object key that marks preformatted text. A JSON object with only this key is a wrapper for such text.
 const FORMATTED: &str = "\0";
 
-/// Fields that come first in an object, because a long line is cut at its end.
+/// Fields that are printed first in an object, because long lines are truncated at the end.
 const FIRST: [&str; 8] = ["Verb", "Key", "Value", "ID", "CheckID", "Name", "Node", "Service"];
 
-/// Fields of the engine's types whose keys come from users.
+/// The names of the engine's map fields whose keys are user-defined.
 const USER_MAPS: [&str; 8] =
     ["meta", "node_meta", "service_meta", "tagged_addresses", "header", "tags", "keys", "errors"];
 
-/// Returns the operation that wrote a value, unless a workload has written something of its own, such as text.
+/// Returns the ID of the operation that wrote a value, or `None` if the value has a workload-specific format such as
+/// text.
 pub(crate) fn writer_of(value: &[u8]) -> Option<usize> {
     let number = u64::from_le_bytes(*value.first_chunk::<8>()?);
-    usize::try_from(number).ok().filter(|writer| *writer < MOST_WRITERS)
+    usize::try_from(number).ok().filter(|writer| *writer < WRITER_LIMIT)
 }
 
-/// Formats a value: text in quotes, the numbered value of an operation as `#7`, and other bytes in hexadecimal.
+/// Formats a stored value. Text appears in quotes. A value that holds an operation ID appears as a number, such as
+/// `#7`. Other bytes appear in hexadecimal.
 pub(super) fn value(bytes: &[u8]) -> String {
     if let Some(writer) = writer_of(bytes) {
         return format!("#{writer}");
@@ -50,13 +53,13 @@ pub(super) fn value(bytes: &[u8]) -> String {
     }
 }
 
-/// Quotes text. Text with double quotes, such as JSON, gets single quotes so that it needs no escapes.
+/// Puts text in quotes. If the text contains double quotes, as JSON does, single quotes are used to avoid escapes.
 fn quote(text: &str) -> String {
     let is_plain = !text.contains(|c: char| c == '\'' || c.is_control());
     if text.contains('"') && is_plain { format!("'{text}'") } else { format!("{text:?}") }
 }
 
-/// Returns a [`value`] as a field of a body. The HTTP API would encode it in Base64.
+/// Formats a [`value`] as a field in a JSON body. The HTTP API would use Base64 for this field.
 pub(super) fn field(bytes: &[u8]) -> Value {
     if bytes.is_empty() { Value::Null } else { json!({ FORMATTED: value(bytes) }) }
 }
@@ -66,7 +69,7 @@ pub(super) fn time(time: Duration) -> Value {
     if time.is_zero() { Value::Null } else { duration::format(time).into() }
 }
 
-/// Converts a type of the engine to JSON in the style of the HTTP API: keys in `PascalCase`, and durations as strings.
+/// Converts an engine type to JSON in the style of the HTTP API, with keys in `PascalCase` and durations as strings.
 pub(super) fn record(record: &impl Serialize) -> Value {
     restyle(serde_json::to_value(record).unwrap_or_else(|_| "…".into()))
 }
@@ -127,7 +130,7 @@ pub(super) fn check(check: &Check) -> Value {
     extended(record(check), json!({ "ID": null, "CheckID": check.id, "Kind": null, "Type": check.kind }))
 }
 
-/// Returns an object with the fields of `more` added or replaced.
+/// Merges the fields of `more` into `object`, replacing any fields with the same name.
 pub(super) fn extended(mut object: Value, more: Value) -> Value {
     if let (Value::Object(fields), Value::Object(more)) = (&mut object, more) {
         fields.extend(more);
@@ -162,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_shown_as_they_are() {
+    fn short_values_are_shown_in_full() {
         assert_eq!(value(b"3"), r#""3""#);
         assert_eq!(value(b""), r#""""#);
         assert_eq!(value("gr\u{fc}n\n".as_bytes()), "\"gr\u{fc}n\\n\"");
@@ -172,14 +175,14 @@ mod tests {
     }
 
     #[test]
-    fn long_values_are_cut() {
+    fn long_values_are_truncated() {
         let text = "\u{e9}".repeat(1024);
         assert_eq!(value(text.as_bytes()), format!("\"{}…\" (2.0 KiB)", "\u{e9}".repeat(64)));
         assert_eq!(value(&[0xff; 17]), format!("0x{}… (17 B)", "ff".repeat(16)));
     }
 
     #[test]
-    fn records_keep_the_keys_of_users() {
+    fn records_preserve_user_defined_keys() {
         let fields = json!({ "check_id": "c", "meta": { "my_key": "v" }, "port": 0, "ttl": Duration::from_secs(90) });
         assert_eq!(compact(&record(&fields)), r#"{"CheckID":"c","Meta":{"my_key":"v"},"TTL":"1m30s"}"#);
     }

@@ -1,10 +1,11 @@
-//! Experiments: measurements from the literature, repeated on the core's state machines in virtual time.
+//! Experiments that reproduce published measurements. They run the core state machines in virtual time.
 //!
-//! An experiment is a function of its options, its seed and the code. It runs as fast as the processors allow, prints
+//! An experiment's results depend only on its options, its seed and the code. It runs as fast as the CPUs allow, prints
 //! tables, and can draw figures.
 
 pub mod elections;
 pub mod gossip;
+pub mod large_cluster;
 pub mod plot;
 pub mod sample;
 mod table;
@@ -14,7 +15,7 @@ use std::thread;
 
 use clap::Subcommand;
 
-/// Experiments by their names on the command line.
+/// The available experiments, one per subcommand.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Experiment {
     /// Measure how long a cluster has no leader after a crash, for different election timeouts
@@ -24,10 +25,10 @@ pub enum Experiment {
 }
 
 impl Experiment {
-    /// Runs the experiment, and returns its tables. Figures are written where the options say.
+    /// Runs the experiment and returns its tables. Writes figures to the paths given in the options.
     ///
     /// # Errors
-    /// If the options make no sense, or a file cannot be written. An error is a sentence.
+    /// Returns an error message if the options are invalid or a file cannot be written.
     pub fn conduct(&self) -> Result<String, String> {
         match self {
             Self::Elections(args) => elections::conduct(args),
@@ -36,7 +37,7 @@ impl Experiment {
     }
 }
 
-/// Calls `one` for each number below `count` on several threads, and returns the results in order.
+/// Calls the function `one` for each number in `0..count`, using several threads. Returns the results in order.
 pub fn run_parallel<T: Send>(count: u64, jobs: usize, one: impl Fn(u64) -> T + Sync) -> Vec<T> {
     let next = AtomicU64::new(0);
     let share = || {

@@ -1,14 +1,14 @@
-//! Figures of experiments: line charts in panels below each other, as SVG text.
+//! Renders experiment results as SVG figures with vertically stacked line charts.
 //!
-//! Values outside an axis' range are drawn at its end. The background is white, so that a figure also reads well on a
-//! dark page. The same figure always gives the same text.
+//! Values outside the range of an axis are clamped to it. The background is white, so that a figure is also legible on
+//! a dark page. The output is deterministic.
 
 use std::ops::Range;
 
 use plotters::coord::ranged1d::{KeyPointHint, NoDefaultFormatting, Ranged, ValueFormatter};
 use plotters::prelude::*;
 
-/// A figure.
+/// A titled figure with one or more panels.
 #[derive(Clone, Debug)]
 pub struct Figure {
     /// Title above all panels.
@@ -17,7 +17,7 @@ pub struct Figure {
     pub panels: Vec<Panel>,
 }
 
-/// Chart of lines over two axes.
+/// A line chart with two axes.
 #[derive(Clone, Debug)]
 pub struct Panel {
     /// Title of the panel.
@@ -28,27 +28,27 @@ pub struct Panel {
     pub y: Axis,
     /// Lines, in the order of the legend.
     pub lines: Vec<Line>,
-    /// Corner of the legend, chosen so that it hides no line.
+    /// The corner for the legend. Choose a corner in which the legend hides no line.
     pub legend: Legend,
 }
 
-/// An axis.
+/// An axis of a chart.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Axis {
-    /// Quantity and unit.
+    /// The label, which names the quantity and its unit.
     pub label: String,
-    /// Ends of the axis. Those of a logarithmic axis are above 0.
+    /// The range of the axis. On a logarithmic axis, both ends must be greater than 0.
     pub range: Range<f64>,
-    /// Linear or logarithmic.
+    /// Whether the axis is linear or logarithmic.
     pub scale: Scale,
 }
 
 /// Scale of an axis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scale {
-    /// Equal steps are equal differences.
+    /// Equal distances represent equal differences.
     Linear,
-    /// Equal steps are equal ratios.
+    /// Equal distances represent equal ratios.
     Log,
 }
 
@@ -70,13 +70,13 @@ pub enum Legend {
     UpperRight,
 }
 
-/// Width of all figures, height of each panel, and height of the title, in SVG units.
+/// Figure width, panel height and title height, in SVG units.
 const WIDTH: u32 = 900;
 const PANEL_HEIGHT: u32 = 480;
 const TITLE_HEIGHT: u32 = 50;
 
-/// Okabe and Ito's colours, which readers with any colour vision can tell apart. After the last one they start again,
-/// with thinner lines.
+/// The Okabe-Ito palette, which is safe for colour-blind readers. After the last colour, the palette repeats with
+/// thinner lines.
 const COLOURS: [RGBColor; 7] = [
     RGBColor(0, 0, 0),
     RGBColor(213, 94, 0),
@@ -87,10 +87,10 @@ const COLOURS: [RGBColor; 7] = [
     RGBColor(204, 121, 167),
 ];
 
-/// Draws a figure.
+/// Renders a figure as SVG.
 ///
 /// # Errors
-/// If an axis has no extent, or is logarithmic and reaches down to 0. An error is a sentence.
+/// Returns an error message if an axis has an empty range, or is logarithmic and does not start above 0.
 pub fn svg(figure: &Figure) -> Result<String, String> {
     for panel in &figure.panels {
         panel.x.check()?;
@@ -174,7 +174,7 @@ impl Axis {
         Ok(())
     }
 
-    /// Returns the position of a value on the axis: 0 at its beginning, 1 at its end, and never outside.
+    /// Returns a value's relative position on the axis, clamped to the range from 0 to 1.
     fn place(&self, value: f64) -> f64 {
         let Range { start, end } = self.range;
         let part = match self.scale {
@@ -184,7 +184,8 @@ impl Axis {
         part.clamp(0.0, 1.0)
     }
 
-    /// Returns the values with a label: round ones, at most `most`, of the finest such division.
+    /// Returns the axis values that get labels. Uses the smallest round spacing that produces no more than `most`
+    /// labels.
     fn labelled(&self, most: usize) -> Vec<f64> {
         let divisions: Vec<Vec<f64>> = match self.scale {
             Scale::Linear => {
@@ -200,7 +201,7 @@ impl Axis {
         divisions.into_iter().find(|ticks| ticks.len() <= most).unwrap_or_default()
     }
 
-    /// Returns the values with a thin line.
+    /// Returns the values at which to draw minor grid lines.
     fn ruled(&self, most: usize) -> Vec<f64> {
         match self.scale {
             Scale::Linear => self.labelled(most),
@@ -244,8 +245,7 @@ impl Ranged for Axis {
 }
 
 impl ValueFormatter<f64> for Axis {
-    /// Formats a value with as many digits as it needs, without rounding errors of binary fractions, and with thousands
-    /// separators.
+    /// Formats a value with thousands separators and no trailing zeros. Rounds to hide floating-point errors.
     fn format_ext(&self, value: &f64) -> String {
         let rounded = format!("{value:.6}");
         let plain = rounded.trim_end_matches('0').trim_end_matches('.');
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_axes_are_refused() {
+    fn invalid_axes_are_rejected() {
         for (range, scale) in
             [(0.0..10.0, Scale::Log), (1.0..1.0, Scale::Linear), (2.0..1.0, Scale::Log), (0.0..f64::NAN, Scale::Linear)]
         {

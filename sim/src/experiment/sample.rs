@@ -1,8 +1,8 @@
-//! Measured times, and their statistics.
+//! Statistics over measured durations.
 
 use lictor_core::time::Duration;
 
-/// Durations of a number of trials. A trial that was given up counts as longer than all others.
+/// The durations of a set of trials. A trial that timed out counts as longer than all others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sample {
     /// Durations of the completed trials, in ascending order.
@@ -12,7 +12,7 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// Returns a sample with one duration per trial, or `None` for one that was given up.
+    /// Creates a sample from the duration of each trial. `None` represents a trial that timed out.
     pub fn new(trials: impl IntoIterator<Item = Option<Duration>>) -> Self {
         let all: Vec<Option<Duration>> = trials.into_iter().collect();
         let trials = all.len();
@@ -27,28 +27,28 @@ impl Sample {
         self.trials
     }
 
-    /// Returns the number of trials that were given up.
+    /// Returns the number of trials that timed out.
     #[must_use]
     pub const fn given_up(&self) -> usize {
         self.trials - self.ended.len()
     }
 
-    /// Returns the shortest time within which this percentage of the trials ended, or `None` if fewer did.
+    /// Returns the given percentile of the durations, or `None` if too few trials completed.
     #[must_use]
     pub fn percentile(&self, percent: usize) -> Option<Duration> {
         let rank = (self.trials * percent).div_ceil(100).max(1);
         self.ended.get(rank - 1).copied()
     }
 
-    /// Returns the mean, or `None` if a trial was given up or there was none.
+    /// Returns the mean, or `None` if the sample is empty or any trial timed out.
     #[must_use]
     pub fn mean(&self) -> Option<Duration> {
         let count = u32::try_from(self.trials).ok().filter(|count| *count > 0)?;
         (self.given_up() == 0).then(|| self.ended.iter().sum::<Duration>() / count)
     }
 
-    /// Returns the cumulative distribution for a figure: times in milliseconds, and the percentage that had ended.
-    /// There are about `steps` points, always including the shortest and the longest time.
+    /// Returns the cumulative distribution. Each point is a time in milliseconds and the percentage of trials that had
+    /// completed by then. There are about `steps` points, which always include the shortest and the longest time.
     #[must_use]
     pub fn distribution(&self, steps: usize) -> Vec<(f64, f64)> {
         let point = |at: usize| (self.ended[at].as_secs_f64() * 1e3, 100.0 * (at + 1) as f64 / self.trials as f64);
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn given_up_trials_count_as_longest() {
+    fn timed_out_trials_count_as_longest() {
         let mut trials = millis(&[10, 20, 30]);
         trials.push(None);
         let sample = Sample::new(trials);
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn thinned_distribution_keeps_its_ends() {
+    fn downsampled_distribution_keeps_its_endpoints() {
         let sample = Sample::new(millis(&(1..=1000).collect::<Vec<_>>()));
         let points = sample.distribution(10);
         assert!(points.len() <= 13);

@@ -1,8 +1,8 @@
-//! Markdown tables.
+//! Formats experiment results as Markdown tables.
 
 use std::fmt::Write as _;
 
-/// Formats cells as a Markdown table. The first row is its head.
+/// Formats rows as a Markdown table. The first row is the header.
 pub(super) fn markdown<R: AsRef<[String]>>(rows: &[R]) -> String {
     let columns = rows.first().map_or(0, |row| row.as_ref().len());
     let width = |column: usize| rows.iter().map(|row| row.as_ref()[column].chars().count()).max().unwrap_or(0);

@@ -1,7 +1,8 @@
-//! Names the cause of a violation if the plan breaks an assumption that the violated rule rests on.
+//! Identifies violations that are caused by the plan itself. Each rule depends on assumptions, such as bounded clock
+//! drift, and a plan can break those assumptions.
 //!
-//! A wrong excuse would hide a real bug. Each assumption therefore explains only the rules that depend on it: no clock
-//! explains two leaders in one term, for example.
+//! A wrong explanation would hide a real bug, so each assumption explains only the rules that depend on it. For
+//! example, clock drift never explains two leaders in one term.
 
 use std::collections::BTreeMap;
 
@@ -14,27 +15,29 @@ use crate::kernel::oracle::session::DRIFT_PERCENT;
 use crate::plan::Plan;
 use crate::violation::Violation;
 
-/// Rules that a timer breaks if it runs out early. So does every rule that ends in [`EARLY_WAKE_UP`].
+/// The rules that can be violated if a timer fires early. The same applies to any rule whose name ends in
+/// [`EARLY_WAKE_UP`].
 const EARLY_TIMERS: [&str; 3] = ["session/no-early-expiry", "lock/lock-delay", "filter/no-hidden-wake-up"];
 
 const EARLY_WAKE_UP: &str = "/no-spurious-wake-up";
 
-/// Rules that a timer breaks if it runs out late.
+/// Rules that are violated if a timer fires late.
 const LATE_TIMERS: [&str; 4] = ["session/expires", "lock/sessions-expire", "lock/delays-end", "watch/read-answered"];
 
 /// Rules that need a stable leader.
 const NEED_LEADER: [&str; 2] = ["liveness/accepts-writes", "recipes/progress"];
 
-/// Rules that hold only if one agent answers another before that agent's timeout.
+/// Rules that hold only if agents answer each other before their timeouts expire.
 const NEED_ANSWERS: [&str; 2] = ["fast-path/no-false-failure", "fast-path/no-error-with-leader"];
 
-/// Loss on all links from which on timeouts are to be expected, per million. Seeds draw at most a tenth of it.
+/// The threshold for heavy packet loss, in parts per million. Timeouts are expected if all links lose packets at this
+/// rate. Generated plans use at most a tenth of this rate.
 const HEAVY_LOSS_PPM: u32 = 100_000;
 
-/// Time within which the hosts that are down restart after the fault phase.
+/// Maximum time that stopped hosts take to restart after the fault phase.
 const RESTART_MS: u64 = 100;
 
-/// A clock at a constant rate.
+/// A clock that runs at a constant rate.
 #[derive(Clone, Copy, Debug)]
 struct Clock {
     host: HostName,
@@ -46,14 +49,16 @@ impl Clock {
         1.0 + f64::from(self.drift_ppm) / 1e6
     }
 
-    /// Says that the clock drifts more than `what` tolerate.
+    /// Returns a message that says that the clock exceeds a drift limit. `what` ends the message, and says where the
+    /// limit comes from.
     fn exceeds(self, limit_percent: u32, what: &str) -> String {
         let (host, speed) = (self.host, percent(1e6 + f64::from(self.drift_ppm)));
         format!("the clock of {host} runs at {speed} of normal speed, beyond the {limit_percent} % drift that {what}")
     }
 }
 
-/// Returns the cause of a violation at `moment` in one sentence, if it is known.
+/// Returns a one-sentence explanation of the violation, or `None` if the cause is unknown. `moment` is the time of the
+/// violation.
 pub(super) fn find(plan: &Plan, recording: &Recording, violation: &Violation, moment: Instant) -> Option<String> {
     let datacenter = violation.datacenter();
     let others = plan.wan.iter().flat_map(|wan| &wan.others);
@@ -71,7 +76,7 @@ pub(super) fn find(plan: &Plan, recording: &Recording, violation: &Violation, mo
     };
     match violation.rule.as_str() {
         "lease/no-overlap" => {
-            // The slowest clock stretches a lease to ten times its length.
+            // The slowest possible clock makes a lease last ten times as long.
             let mut clocks = clocks(options.lease() * 10);
             clocks.retain(|clock| clock.host.host < plan.servers() && !tolerated(clock, options.clock_drift_percent));
             lease(&clocks, violation.hosts().nth(1)?, &options)
@@ -95,7 +100,8 @@ pub(super) fn find(plan: &Plan, recording: &Recording, violation: &Violation, mo
     }
 }
 
-/// Returns the rates that the clocks of a datacenter had at any time in the `window` before `moment`.
+/// Returns the recent clock rates of all hosts in the datacenter. The result covers the period of length `window` that
+/// ends at `moment`.
 fn clocks(plan: &Plan, recording: &Recording, moment: Instant, window: Duration) -> Vec<Clock> {
     let datacenter = plan.datacenter.as_ref().map(|place| place.number);
     let mut current: BTreeMap<usize, i32> = plan.hosts.iter().map(|host| host.drift_ppm).enumerate().collect();
@@ -110,8 +116,8 @@ fn clocks(plan: &Plan, recording: &Recording, moment: Instant, window: Duration)
     earlier.into_iter().chain(current).map(clock).collect()
 }
 
-/// Explains an election during the lease of `holder`, by a slow clock of the holder or a fast clock of a voter. All of
-/// `clocks` drift too much.
+/// Explains why an election took place while `holder` still had a lease. The cause is either a slow clock on the holder
+/// or a fast clock on a voter. `clocks` must contain only clocks that exceed the drift limit.
 fn lease(clocks: &[Clock], holder: usize, options: &Options) -> Option<String> {
     let is_harmful = |clock: &&Clock| (clock.host.host == holder) == (clock.drift_ppm < 0);
     let clock = clocks.iter().filter(is_harmful).max_by_key(|clock| clock.drift_ppm.unsigned_abs())?;
@@ -125,10 +131,10 @@ fn lease(clocks: &[Clock], holder: usize, options: &Options) -> Option<String> {
     })
 }
 
-/// Explains a cluster without a stable leader, by a network or by machines that stay too slow after the faults end.
+/// Explains why there is no stable leader, if the network or the hosts remain too slow after the faults end.
 fn slow_cluster(plan: &Plan, options: &Options) -> Option<String> {
     let servers = &plan.hosts[..plan.servers()];
-    // An election needs a quorum, so the slowest server of the fastest quorum decides.
+    // An election needs a quorum, so the slowest server in the fastest quorum determines the delay.
     let of_quorum = |micros: &dyn Fn(usize) -> u64| {
         let mut all: Vec<u64> = (0..servers.len()).map(micros).collect();
         all.sort_unstable();
@@ -157,7 +163,8 @@ mod tests {
     use super::*;
     use crate::violation::Subject;
 
-    /// Returns the cause of a violation of `rule` by n1 against n2, in a plan whose clocks drift from the start.
+    /// Returns the cause of a violation of `rule` that involves the hosts n1 and n2. The plan's clocks have the given
+    /// `drifts` from the start.
     fn cause(rule: &str, drifts: [i32; 3]) -> Option<String> {
         let mut plan: Plan = "{}".parse().unwrap();
         plan.hosts.iter_mut().zip(drifts).for_each(|(host, drift)| host.drift_ppm = drift);

@@ -1,13 +1,14 @@
-//! Explains a run to a person: as a story of a few lines, as a picture, and as a page in which the picture can be explored.
+//! Explains a run in three forms: a short text summary (the *story*), an SVG timeline (the *picture*), and an HTML page
+//! with an interactive timeline.
 //!
-//! | file | subject |
+//! | file | purpose |
 //! |---|---|
-//! | `story.rs` | which events matter to a violation |
-//! | `cause.rs` | which assumption the plan breaks, if that explains the violation |
-//! | `scene.rs` | what stands where: events as shapes on lanes, with times in the place of horizontal coordinates |
-//! | `svg.rs` | the first view of the scene |
-//! | `page.html`, `page.js` | any view of it, in a browser |
-//! | `picture.css` | the looks of both |
+//! | `story.rs` | selects the events that are relevant to a violation |
+//! | `cause.rs` | finds an assumption that the plan breaks and that explains the violation |
+//! | `scene.rs` | lays out events as shapes on lanes, with times as horizontal coordinates |
+//! | `svg.rs` | renders the initial view of the scene |
+//! | `page.html`, `page.js` | render any view of the scene in a browser |
+//! | `picture.css` | styles both the SVG and the page |
 //!
 //! ```no_run
 //! use lictor_sim::explain::Explanation;
@@ -28,10 +29,10 @@ use crate::run::{Report, Simulation};
 use scene::Scene;
 use story::Story;
 
-/// The looks of the picture.
+/// The style sheet for the timeline.
 const STYLE: &str = include_str!("picture.css");
 
-/// A run with all its events, and those that matter.
+/// A fully recorded run, together with a selection of its relevant events.
 #[derive(Debug)]
 pub struct Explanation {
     /// Summary of the plan.
@@ -41,7 +42,7 @@ pub struct Explanation {
 }
 
 impl Explanation {
-    /// Carries out a run, and records all of it.
+    /// Runs the simulation and records all events.
     #[must_use]
     pub fn of(simulation: Simulation) -> Self {
         let plan = simulation.plan().clone();
@@ -62,32 +63,33 @@ impl Explanation {
         &self.report
     }
 
-    /// Returns the cause of the failure in one sentence, if the plan breaks an assumption that the violated rule rests on,
-    /// such as the limit on clock drift. Such a failure is not a bug in Lictor.
+    /// Returns a one-sentence explanation if the plan itself caused the violation. This happens if the plan breaks an
+    /// assumption of the violated rule, such as the limit on clock drift. Such a failure is not a bug in Lictor.
     #[must_use]
     pub fn cause(&self) -> Option<&str> {
         self.story.cause.as_deref()
     }
 
-    /// Returns the violation, the few events that have led to it, and the state of the servers then.
+    /// Returns a text summary of the violation, the events that led to it, and the servers' state at that time.
     #[must_use]
     pub fn story(&self) -> String {
         self.story.text(&self.report.recording)
     }
 
-    /// Returns the time around the violation as SVG, with the story below it. Of a run that passes, it shows the whole.
+    /// Returns an SVG timeline of the period around the violation, with the summary below it. If the run passed, the
+    /// timeline covers the whole run.
     #[must_use]
     pub fn picture(&self) -> String {
         svg::draw(&self.scene())
     }
 
-    /// Returns an HTML page that needs no other file and has less than 3 MB. `replay` is the command that repeats the run.
+    /// Returns a self-contained HTML page smaller than 3 MB. `replay` is the command that reproduces the run.
     #[must_use]
     pub fn page(&self, replay: &str) -> String {
         let scene = serde_json::json!({ "scene": self.scene(), "replay": replay });
-        // Only this character can end the element that holds the data.
+        // Escape `<`, the only character that could close the element that holds the data.
         let data = scene.to_string().replace('<', "\\u003c");
-        // The data comes last, so that nothing in it is taken for a placeholder.
+        // Insert the data last, so that nothing in it is mistaken for a placeholder.
         include_str!("page.html")
             .replacen("/*style*/", STYLE, 1)
             .replacen("/*script*/", include_str!("page.js"), 1)

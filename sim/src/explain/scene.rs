@@ -1,5 +1,7 @@
-//! The scene: a list of events, each with its shapes on the lanes of hosts. It fixes all that does not depend on the view, so that the
-//! picture and the page only project it. Times are microseconds, heights are pixels below a lane's line.
+//! Lays out the timeline as a *scene*: a list of events, each with its shapes on the hosts' lanes.
+//!
+//! The scene contains everything that is independent of the visible time range. The SVG and the HTML page only need to
+//! map the scene to that range. Times are in microseconds, and vertical positions are in pixels below a lane's line.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,13 +13,13 @@ use super::story::{Story, WIDTH};
 use crate::event_log::text::{seconds, shorten};
 use crate::event_log::{Ending, Event, Kind, Recording, Role, datacenter_name};
 
-/// Most lanes. Client agents beyond them appear only in the list.
-const MOST_LANES: usize = 24;
+/// Maximum number of host lanes. Any further client agents appear only in the event list.
+const MAX_LANES: usize = 24;
 
-/// Most lanes of locks. The other locks appear only in the list.
-const MOST_LOCKS: usize = 8;
+/// Maximum number of lock lanes. Any further locks appear only in the event list.
+const MAX_LOCKS: usize = 8;
 
-/// Most characters in a line of the column with the states.
+/// Maximum number of characters per line in the state column.
 const STATE_WIDTH: usize = 34;
 
 /// Height of a row of faults or leases.
@@ -26,13 +28,13 @@ const FAULT_ROW: i32 = 15;
 /// Number of colours for terms.
 const TERM_COLOURS: u64 = 5;
 
-/// Least width of the first view, in microseconds.
-const NARROWEST: u64 = 4_000;
+/// Minimum width of the initial view, in microseconds.
+const MIN_VIEW_WIDTH: u64 = 4_000;
 
-/// Time before a violation in which the first view looks for a fault and an election, in microseconds.
-const REACH: u64 = 3_000_000;
+/// How far the initial view may reach back from a violation to include a fault or an election, in microseconds.
+const LOOKBACK: u64 = 3_000_000;
 
-/// Sorts of events, which the page shows or hides together.
+/// A category of events that the page shows or hides together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Group {
@@ -43,7 +45,8 @@ pub(super) enum Group {
     Details,
 }
 
-/// Bytes that each group may take in a page, 2.8 MB together. Its events nearest to the violation are kept.
+/// The size budget of each group in a page, in bytes, for a total of 2.8 MB. The events closest to the violation are
+/// kept.
 const BUDGETS: [(Group, &str, usize); 5] = [
     (Group::Cluster, "Roles, leases, locks and faults", 500_000),
     (Group::Clients, "Calls", 900_000),
@@ -52,7 +55,7 @@ const BUDGETS: [(Group, &str, usize); 5] = [
     (Group::Details, "Logs and disks", 350_000),
 ];
 
-/// Classes of shapes, with their meanings.
+/// The CSS class and legend text of each kind of shape.
 pub(super) const LEGEND: [(&str, &str); 11] = [
     ("leader t2", "leader (one colour per term)"),
     ("follower t2", "follower"),
@@ -67,7 +70,7 @@ pub(super) const LEGEND: [(&str, &str); 11] = [
     ("unknown", "no answer, or outcome unknown"),
 ];
 
-/// What the legend does not say.
+/// Explanatory text shown below the legend.
 pub(super) const HINT: &str = "Leases and faults are drawn above a host's line, and calls to the host below it. Lines between \
                                hosts are messages (blue for elections) and end in a dot if delivered or a cross if \
                                lost. 46@2 means log entry 46 from term 2. #7 means the value written by operation 7.";
@@ -79,17 +82,18 @@ pub(super) struct Scene {
     pub(super) cause: Option<String>,
     /// Summary of the plan.
     pub(super) plan: String,
-    /// What is left out.
+    /// Notes about content that was omitted.
     notes: Vec<String>,
     /// Time of the violation.
     pub(super) moment: Option<u64>,
-    /// Times of the first view.
+    /// Start and end time of the initial view.
     pub(super) view: (u64, u64),
     /// End of the run.
     end: u64,
-    /// Title of the column with the states of the hosts.
+    /// Title of the host state column.
     pub(super) states: String,
-    /// Most messages of one group that a view shows. More would hide all else.
+    /// The maximum number of message arrows that a view draws for one event group. More arrows would obscure everything
+    /// else.
     pub(super) most_arrows: usize,
     legend: [(&'static str, &'static str); 11],
     hint: &'static str,
@@ -97,29 +101,29 @@ pub(super) struct Scene {
     pub(super) items: Vec<Item>,
 }
 
-/// The line of a host, of a lock, or of the faults of the whole cluster.
+/// A horizontal lane for a host, a lock, or cluster-wide faults.
 #[derive(Debug, Serialize)]
 pub(super) struct Lane {
     pub(super) name: String,
-    /// Whether it belongs to a lock. The page shows or hides all locks together.
+    /// Whether this is a lock's lane. The page shows or hides all locks together.
     is_lock: bool,
-    /// Height above its line, …
+    /// The lane's height above its line.
     pub(super) above: i32,
-    /// … and below.
+    /// The lane's height below its line.
     pub(super) below: i32,
     pub(super) state: [String; 2],
 }
 
-/// An event.
+/// An event in the scene.
 #[derive(Debug, Serialize)]
 pub(super) struct Item {
     pub(super) at: u64,
     pub(super) group: Group,
     pub(super) tag: &'static str,
     pub(super) text: String,
-    /// Lanes that it concerns. The first one is where it happens.
+    /// The lanes involved. The event occurs on the first lane.
     pub(super) lanes: Vec<usize>,
-    /// Its number in the story, from 1.
+    /// The event's number in the failure summary, starting at 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) number: Option<usize>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -135,13 +139,14 @@ pub(super) struct Shape {
     pub(super) lane: usize,
     pub(super) from: u64,
     pub(super) to: u64,
-    /// Top and height of a bar.
+    /// The top offset and height, if the shape is a bar.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) bar: Option<(i32, i32)>,
-    /// Lane that an arrow leads to.
+    /// The destination lane, if the shape is an arrow.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) target: Option<usize>,
-    /// Text, and the time up to which it may reach.
+    /// The label's text, and the right edge of the space for the label. The edge is given as a time on the horizontal
+    /// axis.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) label: Option<(String, u64)>,
 }
@@ -151,17 +156,18 @@ impl Scene {
         let events = &recording.events;
         let moment = story.moment.map(micros);
         let end = events.last().map_or(0, |event| micros(event.at)).max(moment.unwrap_or(0)).max(1);
-        let mut stage = Stage::new(recording, story, end);
+        let mut layout = Layout::new(recording, story, end);
         let (mut items, mut notes) = (BTreeMap::new(), Vec::new());
         for (number, place) in (1..).zip(&story.events) {
             let is_violation = story.violation == Some(*place);
-            items.insert(*place, Item { number: Some(number), is_violation, ..stage.item(*place) });
+            items.insert(*place, Item { number: Some(number), is_violation, ..layout.item(*place) });
         }
         for (group, title, budget) in BUDGETS {
-            let mut places: Vec<usize> = (0..events.len()).filter(|place| stage.group(*place) == Some(group)).collect();
+            let mut places: Vec<usize> =
+                (0..events.len()).filter(|place| layout.group(*place) == Some(group)).collect();
             places.sort_by_key(|place| micros(events[*place].at).abs_diff(moment.unwrap_or(0)));
             let mut bytes = 0;
-            let fitting = places.iter().map(|place| (*place, stage.item(*place))).take_while(|(_, item)| {
+            let fitting = places.iter().map(|place| (*place, layout.item(*place))).take_while(|(_, item)| {
                 bytes += item.bytes();
                 bytes <= budget
             });
@@ -176,11 +182,13 @@ impl Scene {
                 items.entry(place).or_insert(item);
             }
         }
-        let unseen = recording.hosts.len() - stage.lane_of.len();
+        let unseen = recording.hosts.len() - layout.lane_of.len();
         notes.extend((unseen > 0).then(|| format!("{unseen} hosts are not shown.")));
-        let unseen = stage.hidden_locks;
+        let unseen = layout.hidden_locks;
         notes.extend(
-            (unseen > 0).then(|| format!("{unseen} locks have no line and appear only in the list of events.")),
+            (unseen > 0).then(|| {
+                format!("{unseen} locks are not drawn in the timeline and appear only in the list of events.")
+            }),
         );
         let states = match story.moment {
             Some(_) if story.ends_at_moment => "at the violation",
@@ -199,21 +207,22 @@ impl Scene {
             most_arrows: 120,
             legend: LEGEND,
             hint: HINT,
-            lanes: std::mem::take(&mut stage.lanes),
+            lanes: std::mem::take(&mut layout.lanes),
             items: items.into_values().collect(),
         }
     }
 }
 
 impl Item {
-    /// Returns its size in a page.
+    /// Returns the item's serialized size in the page.
     fn bytes(&self) -> usize {
         let json = serde_json::to_string(self).expect("an item should serialize to JSON");
         json.len() + json.matches('<').count() * 5 + 1
     }
 }
 
-/// Returns the times that show the violation with its evidence, and the last fault and election if they are near enough.
+/// Returns the time range of the initial view. It covers the violation and its evidence, plus the last fault and
+/// election if they are recent enough.
 fn first_view(events: &[Event], story: &Story, moment: u64) -> (u64, u64) {
     let age = |place: &usize| moment.saturating_sub(micros(events[*place].since()));
     let last = |is_wanted: fn(Kind) -> bool| {
@@ -222,10 +231,10 @@ fn first_view(events: &[Event], story: &Story, moment: u64) -> (u64, u64) {
     let fault = last(|kind| matches!(kind, Kind::Fault { .. }));
     let election = last(|kind| matches!(kind, Kind::Role { role: Role::Leader, .. }));
     let evidence = story.evidence.iter().map(age).max();
-    let reach = evidence.map_or(u64::MAX, |age| REACH.max(age * 2));
+    let reach = evidence.map_or(u64::MAX, |age| LOOKBACK.max(age * 2));
     let width = [fault, election].into_iter().flatten().filter(|age| *age <= reach).chain(evidence).max();
-    let width = width.unwrap_or(moment).max(NARROWEST);
-    // The rest of a lease in the story is what the violation is about.
+    let width = width.unwrap_or(moment).max(MIN_VIEW_WIDTH);
+    // If the summary includes a lease, its remaining time is central to the violation, so extend the view.
     let rest = |place: &usize| match events[*place].kind {
         Kind::Lease { until } => micros(until).saturating_sub(moment),
         _ => 0,
@@ -234,14 +243,15 @@ fn first_view(events: &[Event], story: &Story, moment: u64) -> (u64, u64) {
     (moment.saturating_sub(width + width / 8), moment + rest + width / 16)
 }
 
-/// Returns whether a lock's key contains the ID of its session, as the keys of a semaphore's contenders do. Nobody competes for
-/// such a lock.
+/// Returns whether a lock's key contains the session ID of its holder. Such a lock is never contended. The key of a
+/// semaphore contender is an example.
 fn is_private(event: &Event) -> bool {
     let session = event.text.rsplit_once("session ").and_then(|(_, rest)| rest.split(' ').next());
     event.lock().zip(session).is_some_and(|((key, _), session)| key.contains(session))
 }
 
-/// Returns the client in the description of a lock's holder, or the session if the client is unknown.
+/// Extracts the client's name from the description of a lock's holder. Returns the session instead if the client is
+/// unknown.
 fn short_holder(holder: &str) -> &str {
     let holder = holder.rsplit_once(" from index ").map_or(holder, |(holder, _)| holder);
     holder.rsplit_once(" with session ").map_or(holder, |(client, _)| client)
@@ -251,28 +261,28 @@ fn micros(at: Instant) -> u64 {
     at.as_nanos() / 1_000
 }
 
-/// What the shapes of an event depend on, besides the event.
-struct Stage<'a> {
+/// The layout state needed to compute an event's shapes.
+struct Layout<'a> {
     events: &'a [Event],
     story: &'a Story,
     end: u64,
     lanes: Vec<Lane>,
-    /// Lanes of hosts, by datacenter and number.
+    /// Host lanes, by datacenter and host number.
     lane_of: BTreeMap<(Option<usize>, usize), usize>,
-    /// Lanes of locks, by datacenter and quoted key.
+    /// Lock lanes, by datacenter and quoted key.
     lane_of_lock: BTreeMap<(Option<usize>, &'a str), usize>,
     /// Number of locks without a lane.
     hidden_locks: usize,
-    /// Bars that end with a later event, by the places of the events with which they begin.
+    /// The bars that connect two events, keyed by the index of the earlier event.
     bars: BTreeMap<usize, Vec<Shape>>,
-    /// Places of the calls that never end.
+    /// Event indexes of the calls that are never answered.
     unanswered: BTreeSet<usize>,
 }
 
-impl<'a> Stage<'a> {
+impl<'a> Layout<'a> {
     fn new(recording: &'a Recording, story: &'a Story, end: u64) -> Self {
         let events = &recording.events[..];
-        let told: BTreeSet<_> = story
+        let in_story: BTreeSet<_> = story
             .events
             .iter()
             .map(|place| &events[*place])
@@ -280,12 +290,12 @@ impl<'a> Stage<'a> {
             .collect();
         let mut hosts: Vec<_> = recording.hosts.iter().collect();
         hosts.sort_by_key(|host| {
-            (!host.is_server, !story.suspects.contains(&host.host), !told.contains(&(host.datacenter, host.host)))
+            (!host.is_server, !story.suspects.contains(&host.host), !in_story.contains(&(host.datacenter, host.host)))
         });
-        hosts.truncate(MOST_LANES);
+        hosts.truncate(MAX_LANES);
         hosts.sort_by_key(|host| (host.datacenter, host.host));
         let lane = |name: String, below, state| Lane { name, is_lock: false, above: 16, below, state };
-        let mut stage = Self {
+        let mut layout = Self {
             events,
             story,
             end,
@@ -296,13 +306,13 @@ impl<'a> Stage<'a> {
             bars: BTreeMap::new(),
             unanswered: BTreeSet::new(),
         };
-        stage.lay_out_locks();
+        layout.lay_out_locks();
         if events.iter().any(|event| matches!(event.kind, Kind::Fault { .. }) && event.hosts.is_empty()) {
-            stage.lanes.push(lane("all".to_owned(), 0, Default::default()));
+            layout.lanes.push(lane("all".to_owned(), 0, Default::default()));
         }
-        stage.lay_out_roles();
-        stage.lay_out_leases();
-        stage.lay_out_faults();
+        layout.lay_out_roles();
+        layout.lay_out_leases();
+        layout.lay_out_faults();
         let mut open = BTreeMap::new();
         for (place, event) in events.iter().enumerate() {
             match event.kind {
@@ -311,8 +321,8 @@ impl<'a> Stage<'a> {
                 _ => {}
             }
         }
-        stage.unanswered = open.into_values().collect();
-        stage
+        layout.unanswered = open.into_values().collect();
+        layout
     }
 
     fn lanes_of(&self, event: &'a Event) -> Vec<usize> {
@@ -325,14 +335,15 @@ impl<'a> Stage<'a> {
         event.hosts.iter().filter_map(|host| self.lane_of.get(&(event.datacenter, *host)).copied()).collect()
     }
 
-    /// Returns the lane on which an event happens.
+    /// Returns the lane on which an event occurs.
     fn lane(&self, event: &Event) -> Option<usize> {
         self.lane_of.get(&(event.datacenter, *event.hosts.first()?)).copied()
     }
 
-    /// Makes a bar of each role and each downtime, up to the host's next one.
+    /// Creates the bars that show each host's raft role or downtime. Each bar extends to the host's next state change.
     fn lay_out_roles(&mut self) {
-        // What goes on at the end of the run reaches beyond it, so that a leader of the last moment has a bar, too.
+        // Extend the final states beyond the end of the run, so that a leader elected at the last moment also gets a
+        // bar.
         let mut next = vec![self.end * 2; self.lanes.len()];
         for (place, event) in self.events.iter().enumerate().rev() {
             let (class, bar) = match event.kind {
@@ -352,7 +363,7 @@ impl<'a> Stage<'a> {
             let from = micros(event.at);
             let to = std::mem::replace(&mut next[lane], from);
             if bar.is_some() {
-                // The lane says who, and the list has the rest.
+                // Keep the label short, because the lane identifies the host and the event list has the details.
                 let text =
                     event.text.split_once(' ').map_or("", |(_, deed)| deed).split(',').next().unwrap_or_default();
                 let label = Some((text.to_owned(), to));
@@ -361,7 +372,7 @@ impl<'a> Stage<'a> {
         }
     }
 
-    /// Makes a bar of each lease, in the first row above its host's line.
+    /// Creates a bar for each lease, in the first row above its host's line.
     fn lay_out_leases(&mut self) {
         let mut lanes = BTreeSet::new();
         for (place, event) in self.events.iter().enumerate() {
@@ -376,8 +387,8 @@ impl<'a> Stage<'a> {
         }
     }
 
-    /// Adds a lane for each lock, with a bar for each holder. If there are too many locks, those of the story come first,
-    /// and then those that changed hands most often.
+    /// Adds a lane for each lock, with a bar for each holder. If there are too many locks, the locks in the failure
+    /// summary get lanes first. The remaining lanes go to the locks that changed holders most often.
     fn lay_out_locks(&mut self) {
         let events = self.events;
         let mut holds: BTreeMap<_, Vec<(usize, &str, Instant)>> = BTreeMap::new();
@@ -388,11 +399,11 @@ impl<'a> Stage<'a> {
         }
         let mut locks: Vec<_> = holds.into_iter().collect();
         let count = locks.len();
-        let is_told =
+        let is_in_story =
             |holds: &[(usize, &str, Instant)]| holds.iter().any(|(place, ..)| self.story.events.contains(place));
-        locks.retain(|(_, holds)| is_told(holds) || !is_private(&events[holds[0].0]));
-        locks.sort_by_key(|(_, holds)| Reverse((is_told(holds), holds.len())));
-        locks.truncate(MOST_LOCKS);
+        locks.retain(|(_, holds)| is_in_story(holds) || !is_private(&events[holds[0].0]));
+        locks.sort_by_key(|(_, holds)| Reverse((is_in_story(holds), holds.len())));
+        locks.truncate(MAX_LOCKS);
         self.hidden_locks = count - locks.len();
         locks.sort_by_key(|(lock, _)| *lock);
         for ((datacenter, key), holds) in locks {
@@ -413,16 +424,17 @@ impl<'a> Stage<'a> {
         }
     }
 
-    /// Makes a band of each fault on each of its lanes, in the lowest row above the line that is free.
+    /// Draws each fault as a band on every lane that the fault affects. The band goes in the lowest free row above the
+    /// lane's line.
     fn lay_out_faults(&mut self) {
-        /// Time after a band in which its row stays free for its label, in microseconds.
+        /// The space reserved for a label after each fault's band, in microseconds.
         const GAP: u64 = 1_000_000;
         const MOST_ROWS: usize = 4;
 
-        // The last band of each row of each lane, as the place of its event and its place among that event's shapes.
+        // The last band in each row of each lane, as an event index and an index into that event's shapes.
         let mut rows: Vec<Vec<(usize, usize)>> = vec![Vec::new(); self.lanes.len()];
         let mut drifts = BTreeMap::new();
-        // The faults of a lane are above its leases.
+        // A lane's faults are drawn above its leases.
         let bottoms: Vec<i32> = self.lanes.iter().map(|lane| -9 - lane.above).collect();
         for (place, event) in self.events.iter().enumerate() {
             let Kind::Fault { until } = event.kind else { continue };
@@ -459,7 +471,7 @@ impl<'a> Stage<'a> {
         &mut self.bars.get_mut(&place).expect("the bar should already be laid out")[shape]
     }
 
-    /// Returns the group of an event, or `None` if another event tells it.
+    /// Returns an event's group, or `None` if the event is omitted because another event covers it.
     fn group(&self, place: usize) -> Option<Group> {
         Some(match self.events[place].kind {
             Kind::Call { .. } if !self.unanswered.contains(&place) && !self.story.events.contains(&place) => {

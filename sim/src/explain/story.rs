@@ -1,7 +1,8 @@
-//! The story of a failure: the few events that matter.
+//! Builds the *story* of a failure, which is a summary of the few relevant events.
 //!
-//! The story consists of the events that the checker has marked, the events that concern the violation's subjects, and the
-//! setting: the last leaders and members, and the faults that are in force or have just ended.
+//! The story contains the events that the checker marked. It also contains the events that involve any object named in
+//! the violation. For context, the story adds the latest leaders, the latest membership changes, and any faults that
+//! are active or have just ended.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -15,41 +16,44 @@ use crate::event_log::{Event, Kind, LogChange, Part, Recording, Role};
 use crate::run::Failure;
 use crate::violation::{Subject, Violation};
 
-/// Most characters of an event's description in a story.
+/// Maximum number of characters in an event's description.
 pub(super) const WIDTH: usize = 200;
 
-/// Most events that a checker has marked. They come before the violation.
-const MOST_MARKED: usize = 20;
+/// The maximum number of evidence events to show. These are earlier events that a checker has marked as relevant to the
+/// violation.
+const MAX_MARKED: usize = 20;
 
-/// Most sessions, tokens, keys and other named objects whose calls a story shows.
-const MOST_NAMED: usize = 3;
+/// The maximum number of objects whose calls the story shows. An object is a session, token or key that the violation
+/// names.
+const MAX_NAMED: usize = 3;
 
-/// Most lines of a violation that a story shows. The latest are kept.
-const MOST_LINES: usize = 40;
+/// Maximum number of extra lines to show from a violation's report. The latest lines are kept.
+const MAX_LINES: usize = 40;
 
 #[derive(Debug)]
 pub(super) struct Story {
-    /// The violation in one line, or that there is none.
+    /// A one-line description of the violation, or a statement that the run passed.
     pub(super) headline: String,
-    /// What the checker says beyond that, unless events say it.
+    /// The extra lines from the checker's report. Lines that would repeat a listed event are omitted.
     pub(super) details: Vec<String>,
-    /// The assumption that the plan breaks, if that explains the violation.
+    /// The explanation of the violation, if the plan breaks an assumption of the violated rule.
     pub(super) cause: Option<String>,
-    /// Time of the violation. A checker may have found it later.
+    /// The time at which the violation occurred. The checker may have detected the violation later.
     pub(super) moment: Option<Instant>,
-    /// Whether the run ended at that time, so that the hosts are as they were then.
+    /// Whether the run ended at `moment`. If so, the recorded host states are those at the time of the violation.
     pub(super) ends_at_moment: bool,
-    /// Places of the events that matter, in the recording.
+    /// Indexes of the relevant events in the recording.
     pub(super) events: BTreeSet<usize>,
-    /// Those of them that the violation rests on.
+    /// Indexes of the events that are evidence for the violation.
     pub(super) evidence: BTreeSet<usize>,
-    /// Those of them that are the violation.
+    /// Index of the event that is the violation itself.
     pub(super) violation: Option<usize>,
-    /// Hosts that the violation names.
+    /// The hosts involved in the violation.
     pub(super) suspects: Vec<usize>,
 }
 
-/// The events up to a violation, and the datacenter in which it is, if that is known. Terms and entries elsewhere are others.
+/// The events that precede a violation. Also holds the violation's datacenter if it is known, because each datacenter
+/// has its own terms and log indexes.
 #[derive(Clone, Copy)]
 struct Past<'a> {
     events: &'a [Event],
@@ -57,28 +61,29 @@ struct Past<'a> {
 }
 
 impl Past<'_> {
-    /// Returns the places of the events of a sort.
+    /// Returns the indexes of all events that match `is_wanted`.
     fn all(self, is_wanted: impl Fn(&Event) -> bool) -> impl DoubleEndedIterator<Item = usize> {
         let is_here =
             move |event: &Event| self.datacenter.zip(event.datacenter).is_none_or(|(here, there)| here == there);
         (0..self.events.len()).filter(move |place| is_here(&self.events[*place]) && is_wanted(&self.events[*place]))
     }
 
-    /// Returns the places of the last events of a sort, the latest first.
+    /// Returns the indexes of the last `count` events that match `is_wanted`, newest first.
     fn last(self, count: usize, is_wanted: impl Fn(&Event) -> bool) -> Vec<usize> {
         self.all(is_wanted).rev().take(count).collect()
     }
 
-    /// Returns who led, who was a member, and what was wrong with machines and the network.
+    /// Returns the context events: recent leaders, membership changes, restarts and faults.
     fn setting(self, moment: Instant) -> Vec<usize> {
         let leaders = self.last(3, |event| matches!(event.kind, Kind::Role { role: Role::Leader, .. }));
         let since = leaders.last().map_or(Instant::ZERO, |first| self.events[*first].at);
         let has_changed = self.last(2, |event| event.kind == Kind::Members).len() > 1;
         let is_over = |event: &Event| matches!(event.kind, Kind::Fault { until } if until < moment);
-        // Of the drifts of one clock, only the last is in force.
-        let mut in_force = self.last(usize::MAX, |event| matches!(event.kind, Kind::Fault { .. }) && !is_over(event));
+        // Only the latest drift fault on each clock is active.
+        let mut active_faults =
+            self.last(usize::MAX, |event| matches!(event.kind, Kind::Fault { .. }) && !is_over(event));
         let mut drifting = BTreeSet::new();
-        in_force.retain(|place| {
+        active_faults.retain(|place| {
             let Event { kind, datacenter, hosts, .. } = &self.events[*place];
             *kind != Kind::Fault { until: Instant::NEVER } || drifting.insert((datacenter, hosts))
         });
@@ -86,21 +91,22 @@ impl Past<'_> {
             self.last(3, |event| event.kind == Kind::StepDown && event.at >= since),
             leaders,
             self.last(if has_changed { 3 } else { 0 }, |event| event.kind == Kind::Members),
-            in_force,
+            active_faults,
             self.last(4, is_over),
             self.last(3, |event| event.kind == Kind::Up && event.at > Instant::ZERO),
         ]
         .concat()
     }
 
-    /// Returns who asked for votes in a term, and who gave them.
+    /// Returns the candidacies, votes and result of the election in a term.
     fn election(self, wanted: Term) -> Vec<usize> {
         self.last(8, |event| {
             matches!(event.kind, Kind::Vote { term } | Kind::Role { role: Role::Candidate | Role::Leader, term } if term == wanted)
         })
     }
 
-    /// Returns what has become of an entry: who committed it first, who has it on disk, and who lost it.
+    /// Returns the events about the log entry at `index`: its first commit, its truncations, and the moment at which it
+    /// became durable on each host.
     fn entry(self, index: Index, suspects: &[usize]) -> Vec<usize> {
         let is = |event: &Event, change| concerns(event, change, index);
         let mut places = self.last(2, |event| is(event, LogChange::Truncated));
@@ -116,7 +122,7 @@ impl Past<'_> {
         places
     }
 
-    /// Returns the first and the last things that clients did with a session, a token or a key.
+    /// Returns the first and last client events that mention a session, token or key.
     fn mentions(self, is_in: impl Fn(&str) -> bool) -> Vec<usize> {
         let told = |event: &Event| matches!(event.kind, Kind::Answer { .. } | Kind::Client) && is_in(&event.text);
         let first = self.all(told).next();
@@ -131,8 +137,9 @@ impl Past<'_> {
         .concat()
     }
 
-    /// Returns the call that writes the value with this number, the messages that carry it, and its answer.
-    fn way_of_write(self, number: u64) -> Vec<usize> {
+    /// Returns the events of one write: the call, the messages that carried the value, and the response. `number`
+    /// identifies the written value.
+    fn trace_write(self, number: u64) -> Vec<usize> {
         let value = format!("#{number}");
         let carries =
             |text: &str| text.split(&value).skip(1).any(|rest| !rest.starts_with(|c: char| c.is_ascii_digit()));
@@ -162,7 +169,7 @@ impl Past<'_> {
 
     /// Returns the events that mention the sessions, tokens, keys and writes among `subjects`.
     fn named(self, subjects: &[Subject]) -> Vec<usize> {
-        // A name is quoted in bodies and responses, and is the end of the path in a URL.
+        // A name appears quoted in bodies and responses, and at the end of the path in a URL.
         let mentions = |name: &str, route: &str| {
             let (quoted, path) = (format!("{name:?}"), format!("{route}{}", escape(name.as_bytes())));
             let ends_path = |rest: &str| rest.is_empty() || rest.starts_with(['?', ' ', '`']);
@@ -177,18 +184,18 @@ impl Past<'_> {
             _ => None,
         });
         let writes = subjects.iter().flat_map(|subject| match subject {
-            Subject::Write(number) => self.way_of_write(*number),
+            Subject::Write(number) => self.trace_write(*number),
             _ => Vec::new(),
         });
-        objects.take(MOST_NAMED).flatten().chain(writes).collect()
+        objects.take(MAX_NAMED).flatten().chain(writes).collect()
     }
 
-    /// Returns the leases that last beyond `moment`.
+    /// Returns the leases that extend beyond `moment`.
     fn leases(self, moment: Instant) -> Vec<usize> {
         self.all(|event| matches!(event.kind, Kind::Lease { until } if until > moment)).collect()
     }
 
-    /// Returns the answer to each call among `subjects`, or its start if it has no answer.
+    /// Returns one event for each call in `subjects`: the call's answer, or the call's start if there was no answer.
     fn calls(self, subjects: &[Subject]) -> Vec<usize> {
         let of_call = |subject: &Subject| {
             let Subject::Call(call) = subject else { return None };
@@ -198,11 +205,11 @@ impl Past<'_> {
     }
 }
 
-/// Inserts the lines that a violation supplies into the recording, as evidence.
+/// Inserts a violation's extra lines into the recording, as evidence events.
 pub(super) fn insert_lines(recording: &mut Recording, violation: &Violation) {
     let mut lines: Vec<_> = violation.lines.iter().collect();
     lines.sort_by_key(|(at, _)| *at);
-    for (at, text) in &lines[lines.len().saturating_sub(MOST_LINES)..] {
+    for (at, text) in &lines[lines.len().saturating_sub(MAX_LINES)..] {
         let (at, datacenter, text) = (*at, violation.datacenter(), text.clone());
         let place = recording.events.partition_point(|event| event.at <= at);
         let event = Event { at, datacenter, hosts: Vec::new(), kind: Kind::Client, part: Part::Evidence, text };
@@ -230,7 +237,7 @@ impl Story {
         let found = failure.violation();
         let violation = all.last(1, |event| event.part == Part::Violation).pop();
         let marked = violation.map(|place| &all.events[place]);
-        // A call without an end is wrong for as long as it stays so.
+        // An unanswered call is a violation for as long as it stays open, so use the time of detection.
         let moment =
             marked.filter(|event| !matches!(event.kind, Kind::Call { .. })).map_or(failure.at, |event| event.at);
         let Violation { rule, subjects, text, lines: supplied, .. } = &found;
@@ -242,37 +249,39 @@ impl Story {
             marked.and_then(|event| event.hosts.first().copied()).into_iter().chain(found.hosts()).collect();
         suspects.dedup();
         suspects.truncate(2);
-        let supplied = supplied.len().min(MOST_LINES);
-        let mut evidence = all.last(MOST_MARKED + supplied, |event| event.part == Part::Evidence);
+        let supplied = supplied.len().min(MAX_LINES);
+        let mut evidence = all.last(MAX_MARKED + supplied, |event| event.part == Part::Evidence);
         if evidence.len() <= supplied {
             evidence.extend(past.named(subjects));
         }
         evidence.extend(past.calls(subjects));
         evidence.extend(subjects.iter().flat_map(|subject| past.in_raft(subject, &suspects)));
         evidence.extend(violation);
-        // A vote or a victory is not marked, as the record knows nothing of events. It is the last thing that a suspect did.
-        let is_last_deed = |place: &usize| {
+        // The kernel's raft checks do not mark events. Assume that the last action of the first suspected host is the
+        // offending vote or election win.
+        let is_last_action = |place: &usize| {
             past.events.get(*place).is_some_and(|event| event.at == moment && event.hosts.first() == suspects.first())
         };
         let weight = |place: &usize| (!matches!(past.events[*place].kind, Kind::Log { .. }), *place);
-        let violation = violation.or_else(|| evidence.iter().copied().filter(is_last_deed).max_by_key(weight));
+        let violation = violation.or_else(|| evidence.iter().copied().filter(is_last_action).max_by_key(weight));
         let repeated = |subject: &Subject| {
             let Subject::Duplicate(index) = subject else { return None };
             past.all(|event| concerns(event, LogChange::Committed, *index)).next()
         };
         let violation = violation.or_else(|| subjects.iter().find_map(repeated));
-        // A line about a call or a write among the subjects would repeat a marked event.
+        // Skip lines about the calls and writes that the violation names, because such lines would repeat a marked
+        // event.
         let is_about = |line: &str, subject: &Subject| match subject {
             Subject::Call(id) => line.starts_with(&format!("call {id} ")),
             Subject::Write(number) => line.starts_with(&format!("#{number} ")),
             _ => false,
         };
-        let is_told = |line: &str| marked.is_some() && subjects.iter().any(|subject| is_about(line, subject));
+        let is_redundant = |line: &str| marked.is_some() && subjects.iter().any(|subject| is_about(line, subject));
         let rule = (rule != failure.found_by).then(|| format!("rule: {rule}"));
         let leases = if found.rule.starts_with("lease/") { past.leases(moment) } else { Vec::new() };
         Self {
             headline: format!("FAILED at {} s, found by {}: {sentence}", seconds(moment), failure.found_by),
-            details: lines.map(str::trim).filter(|line| !is_told(line)).map(str::to_owned).chain(rule).collect(),
+            details: lines.map(str::trim).filter(|line| !is_redundant(line)).map(str::to_owned).chain(rule).collect(),
             cause: None,
             moment: Some(moment),
             ends_at_moment: moment == failure.at,
@@ -283,7 +292,7 @@ impl Story {
         }
     }
 
-    /// Returns the story for a terminal.
+    /// Formats the story for a terminal.
     pub(super) fn text(&self, recording: &Recording) -> String {
         let mut text = self.headline.clone();
         for line in &self.details {
@@ -308,7 +317,7 @@ impl Story {
     }
 }
 
-/// Returns whether an event is this change of an entry.
+/// Returns whether an event applies the change `wanted` to the log entry at `index`.
 fn concerns(event: &Event, wanted: LogChange, index: Index) -> bool {
     matches!(event.kind, Kind::Log { change, first, last } if change == wanted && (first..=last).contains(&index))
 }
@@ -318,7 +327,7 @@ mod tests {
     use super::*;
     use crate::event_log::text::hosts_in;
 
-    fn tell(events: &[(u64, Kind, &str)], violation: Violation) -> Vec<String> {
+    fn story_lines(events: &[(u64, Kind, &str)], violation: Violation) -> Vec<String> {
         let event = |(ms, kind, text): &(u64, Kind, &str)| Event {
             at: Instant::from_millis(*ms),
             datacenter: None,
@@ -335,12 +344,14 @@ mod tests {
     }
 
     #[test]
-    fn violation_in_a_term_shows_its_votes_and_no_others() {
+    fn violation_in_a_term_shows_only_the_votes_of_that_term() {
         let vote = |term| Kind::Vote { term: Term(term) };
         let events =
             [(1, vote(4), "n2 votes for n3"), (2, vote(5), "n2 votes for n1"), (3, vote(5), "n2 votes for n3")];
-        let told =
-            tell(&events, Violation::new("vote", "not term 4").about([Subject::Host(1), Subject::Term(Term(5))]));
+        let told = story_lines(
+            &events,
+            Violation::new("vote", "not term 4").about([Subject::Host(1), Subject::Term(Term(5))]),
+        );
         assert_eq!(told, ["n2 votes for n1", "n2 votes for n3  <- violation"]);
     }
 
@@ -348,7 +359,7 @@ mod tests {
     fn supplied_lines_appear_among_the_events_of_a_key() {
         let events = [(1, Kind::Client, "put \"a\""), (2, Kind::Client, "put \"b\""), (5, Kind::Client, "get \"a\"")];
         let violation = Violation::new("counter", "it decreased").about([Subject::key("a")]);
-        let told = tell(&events, violation.with_line(Instant::from_millis(3), "worker 1 writes 41"));
+        let told = story_lines(&events, violation.with_line(Instant::from_millis(3), "worker 1 writes 41"));
         assert_eq!(told, ["put \"a\"", "worker 1 writes 41", "get \"a\"  <- violation"]);
     }
 
@@ -356,18 +367,18 @@ mod tests {
     fn key_is_found_in_paths_but_not_as_a_prefix() {
         let lines = ["PUT /v1/kv/a?cas=1", "PUT /v1/kv/a/1", "GET /v1/kv/a -> []", "GET /v1/kv/b/a"];
         let events: Vec<_> = (1..).zip(lines).map(|(ms, line)| (ms, Kind::Client, line)).collect();
-        let told = tell(&events, Violation::new("counter", "it decreased").about([Subject::key("a")]));
+        let told = story_lines(&events, Violation::new("counter", "it decreased").about([Subject::key("a")]));
         assert_eq!(told, [lines[0], lines[2]]);
     }
 
     #[test]
-    fn faults_in_force_are_told_however_old() {
+    fn active_faults_are_shown_regardless_of_age() {
         let until = |ms| Kind::Fault { until: Instant::from_millis(ms) };
         let stays = Kind::Fault { until: Instant::NEVER };
         let mut events = vec![(1, until(99), "n1 is cut off"), (2, stays, "n2 is slow"), (3, stays, "n2 is quick")];
         events.extend((10..20).map(|ms| (ms, until(ms), "n3 crashes")));
         events.push((50, Kind::Disk, "n3 writes"));
-        let told = tell(&events, Violation::new("any", "something is wrong"));
+        let told = story_lines(&events, Violation::new("any", "something is wrong"));
         assert_eq!(told, [["n1 is cut off", "n2 is quick"].as_slice(), &["n3 crashes"; 4]].concat());
     }
 }

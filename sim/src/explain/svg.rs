@@ -1,4 +1,5 @@
-//! The first view of a scene as SVG, with the story below it. `draw` in `page.js` projects the scene in the same way.
+//! Renders the initial view of a scene as SVG, with the failure summary below it. `draw` in `page.js` projects the
+//! scene in the same way.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
@@ -9,10 +10,10 @@ use crate::event_log::text::{shorten, wrap};
 
 const WIDTH: f64 = 1_280.0;
 
-/// Begin of the time axis, after the names of hosts.
+/// Left edge of the time axis, to the right of the host names.
 const LEFT: f64 = 64.0;
 
-/// End of the time axis, before the states of hosts.
+/// Right edge of the time axis, to the left of the host states.
 const RIGHT: f64 = WIDTH - 240.0;
 
 /// Average width of a character in a label.
@@ -21,7 +22,7 @@ const CHARACTER: f64 = 6.2;
 /// Distance between lines of text.
 const LINE: f64 = 19.0;
 
-/// Returns the picture.
+/// Renders the scene as an SVG document.
 pub(super) fn draw(scene: &Scene) -> String {
     let mut canvas = Canvas { scene, svg: String::new(), y: 6.0, lines: Vec::new() };
     canvas.heading();
@@ -38,9 +39,9 @@ pub(super) fn draw(scene: &Scene) -> String {
 struct Canvas<'a> {
     scene: &'a Scene,
     svg: String,
-    /// Bottom of what is drawn so far.
+    /// The y coordinate of the bottom of the content drawn so far.
     y: f64,
-    /// Height of each lane's line.
+    /// The y coordinate of each lane's line.
     lines: Vec<f64>,
 }
 
@@ -103,7 +104,7 @@ impl Canvas<'_> {
         let (arrows, bars): (Vec<_>, Vec<_>) = shapes
             .filter(|(_, shape)| shape.from <= to && shape.to >= from)
             .partition(|(_, shape)| shape.bar.is_none());
-        // Thousands of calls fall on the same pixels.
+        // Thousands of calls can map to the same pixels, so draw each distinct bar only once.
         let mut drawn = BTreeSet::new();
         for (item, shape) in &bars {
             let ends = [shape.from, shape.to].map(|time| self.x(time).clamp(LEFT, RIGHT) as u64);
@@ -144,7 +145,8 @@ impl Canvas<'_> {
         }
     }
 
-    /// Draws a message up to a dot where it arrives, or a part of its way up to a cross.
+    /// Draws a message. A delivered message is a line that ends in a dot. A lost message is a short line that ends in a
+    /// cross.
     fn arrow(&mut self, item: &Item, shape: &Shape) {
         let Some(target) = shape.target else { return };
         let (x1, y1, x2, y2) = (self.x(shape.from), self.lines[shape.lane], self.x(shape.to), self.lines[target]);
@@ -163,7 +165,7 @@ impl Canvas<'_> {
         );
     }
 
-    /// Draws the numbers of the story. One that would cover a later one moves to the left.
+    /// Draws a number for each event in the failure summary. A number is moved left if it would cover a later number.
     fn numbers(&mut self) {
         let scene = self.scene;
         let mut free = BTreeMap::new();
@@ -208,7 +210,7 @@ impl Canvas<'_> {
         }
     }
 
-    /// Writes a text below all else, in lines of so many characters.
+    /// Appends a paragraph at the bottom, wrapped to `width` characters.
     fn paragraph(&mut self, class: &str, x: f64, width: usize, text: &str) {
         for line in wrap(text, width) {
             self.y += LINE;
@@ -230,7 +232,7 @@ impl Canvas<'_> {
     }
 }
 
-/// Text as the content of an element.
+/// Text that is escaped for XML when displayed.
 struct Escaped<'a>(&'a str);
 
 impl fmt::Display for Escaped<'_> {
@@ -239,7 +241,7 @@ impl fmt::Display for Escaped<'_> {
             '&' => f.write_str("&amp;"),
             '<' => f.write_str("&lt;"),
             '>' => f.write_str("&gt;"),
-            // XML has no way to write these.
+            // XML cannot represent these characters.
             '\0'..='\x1f' | '\u{fffe}' | '\u{ffff}' => f.write_char(char::REPLACEMENT_CHARACTER),
             c => f.write_char(c),
         })

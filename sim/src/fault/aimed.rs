@@ -1,5 +1,5 @@
-//! Strikes that wait for their moment. Chance alone hardly ever hits the few microseconds in which a fault does the most harm, so these
-//! follow what agents do, and strike then.
+//! Faults that are triggered by an agent's actions. A fault often does the most harm within a window of a few
+//! microseconds. Randomly timed faults rarely hit that window, so these faults wait for it.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::kernel::aims::Aim;
 pub use crate::kernel::aims::Moment;
 use crate::kernel::rng::RngExt as _;
 
-/// All moments.
+/// All available triggers.
 const MOMENTS: [Moment; 7] = [
     Moment::Campaigns,
     Moment::Leads,
@@ -27,15 +27,15 @@ const MOMENTS: [Moment; 7] = [
     Moment::InstalledSnapshot,
 ];
 
-/// What happens then.
+/// The fault to inject when the trigger fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Blow {
-    /// A crash.
+    /// The agent process crashes.
     Crash,
-    /// A power cut.
+    /// The host loses power.
     PowerCut,
-    /// A pause.
+    /// The host is paused.
     Pause,
     /// The host is cut off from all others.
     Isolation,
@@ -69,7 +69,7 @@ impl Aimed {
         }
     }
 
-    /// Returns the fault that hits this host.
+    /// Returns the fault to inject when `host` fires the trigger.
     fn blow_on(&self, host: usize) -> Arc<dyn Fault> {
         let (target, ms) = (if self.hits_leader { Target::Leader } else { Target::Host(host) }, self.ms);
         match self.blow {

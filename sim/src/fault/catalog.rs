@@ -1,12 +1,12 @@
-//! The list of all faults with their fields and defaults, made of their definitions: for `lictor-sim faults` and for
-//! docs/internals/faults.md.
+//! Generates the list of all faults, with their fields and defaults, from the fault definitions. The list is used for
+//! `lictor-sim faults` and `docs/internals/faults.md`.
 
 use std::fmt::Write as _;
 
 use super::{Field, KINDS, Kind, Needs};
 use crate::event_log::text::wrap;
 
-/// Values of the types that are neither numbers nor truth values, each with its meaning. A test holds them against the types.
+/// The possible values of each enum-typed field, with their meanings. A test checks this table against the types.
 const CHOICES: [(&str, &[(&str, &str)]); 8] = [
     (
         "Target",
@@ -29,16 +29,16 @@ const CHOICES: [(&str, &[(&str, &str)]); 8] = [
                 "the network is split into two halves, and only the host with this index can reach both",
             ),
             (r#""ring""#, "the hosts form a ring, and each host can reach only its two neighbours"),
-            (r#""clients""#, "the leader is isolated from the client agents, unless it is the only server"),
+            (r#""clients""#, "the leader is isolated from the client agents (no effect with only one server)"),
         ],
     ),
-    ("FileKind", &[(r#""log""#, "a log segment"), (r#""snapshot""#, "a snapshot file")]),
+    ("FileKind", &[(r#""log""#, "a segment (one file) of the raft log"), (r#""snapshot""#, "a snapshot file")]),
     (
         "LogPart",
         &[
-            (r#""half""#, "the last half"),
-            (r#""tenth""#, "the last tenth"),
-            (r#""two_segments""#, "the last segment and part of the previous segment"),
+            (r#""half""#, "the last half of the raft log"),
+            (r#""tenth""#, "the last tenth of the raft log"),
+            (r#""two_segments""#, "the log's last segment file and part of the previous one"),
         ],
     ),
     (
@@ -47,7 +47,7 @@ const CHOICES: [(&str, &[(&str, &str)]); 8] = [
             (r#""same""#, "the agent rejoins with all its data"),
             (r#""wiped""#, "the agent rejoins with an empty disk"),
             (r#""never""#, "the agent never rejoins"),
-            (r#""dies""#, "the agent crashes while leaving, is removed with force-leave, and never rejoins"),
+            (r#""dies""#, "the agent crashes while leaving, is removed with `force-leave`, and never rejoins"),
         ],
     ),
     (
@@ -89,20 +89,26 @@ A hand-written plan can list the same fault under `faults` in a short form (see 
 
     { "at": "3.231s", "power_cut": "n2", "for": "400ms" }
 
-A host is a simulated machine that runs one agent, which is either a server or a client agent.
+A host is a simulated machine that runs one agent. An agent is either a server, which takes part in raft,
+or a client agent, which forwards requests to the servers. Hosts are numbered from 0 but named from `n1`,
+so host 1 and `n2` in these examples are the same host.
 
 An omitted field takes its default value. Fields named `ms` or ending in `_ms` are in milliseconds.
 
-Each fault specifies its own duration, so a plan needs no separate entry to end it. The plan's
-`trouble_ms` field sets the time by which all faults end. Only clock drift and clock jumps are permanent.
+Each fault specifies its own duration, so a plan needs no separate entry to end the fault. In addition, the
+plan's `trouble_ms` field sets a deadline by which all faults end. Clock drift and clock jumps are
+exceptions: they last for the rest of the run.
 
-A workload is a simulated user of the cluster. Some faults require a workload that helps the cluster
-recover. The `operator` workload ("the operator" below) adds and removes servers through the API.
-The `registrar` workload registers services. The agents discover each other by gossip in plans that
-use the `registrar` workload.
+A workload is a simulated user of the cluster. After some faults, the cluster can recover only if servers
+are added or removed. These faults require a workload that makes such changes possible:
+
+- The `operator` workload ("the operator" below) adds and removes servers through the API.
+- The `registrar` workload registers services. It also turns on gossip, the protocol by which agents discover
+  each other, so the cluster adds and removes servers by itself. The agents that gossip with each other form
+  a gossip pool, and are called its members.
 "#;
 
-/// Returns the list for a terminal.
+/// Returns the fault list as plain text for a terminal.
 #[must_use]
 pub fn text() -> String {
     let mut text = INTRODUCTION.to_owned();
@@ -123,7 +129,7 @@ pub fn text() -> String {
     text
 }
 
-/// Returns the list as a page of the documents.
+/// Returns the fault list as a Markdown documentation page.
 #[must_use]
 pub fn markdown() -> String {
     let mut page = format!(
@@ -176,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_that_are_left_out_have_their_defaults() {
+    fn omitted_fields_get_their_defaults() {
         for kind in KINDS {
             let settings = read(kind.key, &json!({})).unwrap();
             assert!(kind.fields.iter().all(|field| settings[field.key] == (field.default)()), "{settings}");
@@ -184,14 +190,14 @@ mod tests {
     }
 
     #[test]
-    fn misspelt_field_is_refused_and_a_remark_is_not() {
+    fn misspelled_field_is_rejected_but_an_extra_remark_is_accepted() {
         let why = read("crash", &json!({ "down_sm": 5 })).unwrap_err();
         assert_eq!(why, "crash: unknown field `down_sm`: expected one of target, down_ms");
         assert!(read("crash", &json!({ "target": "leader", "down_ms": 5, "why": "a remark" })).is_ok());
     }
 
     #[test]
-    fn choices_are_those_of_the_types() {
+    fn listed_choices_match_the_types() {
         for (kind, field) in KINDS.iter().flat_map(|kind| kind.fields.iter().map(move |field| (kind, field))) {
             let why = read(kind.key, &json!({ field.key: "?" })).unwrap_err();
             let variants = why.split_once("unknown variant `?`").map_or(0, |(_, all)| all.matches('`').count() / 2);
@@ -205,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn page_is_what_the_code_says() {
+    fn documentation_page_is_up_to_date() {
         let page =
             std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/internals/faults.md")).unwrap();
         assert!(page == markdown(), "run `lictor-sim faults --markdown > docs/internals/faults.md`");

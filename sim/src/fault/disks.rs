@@ -1,4 +1,4 @@
-//! Faults of disks.
+//! Disk faults: slow, full, failing and damaged disks.
 
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
@@ -13,7 +13,7 @@ pub use crate::kernel::fault::LogPart;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_fault};
 
-/// Longest time for which a full disk is no trouble, in milliseconds: another server leads meanwhile.
+/// The maximum duration of a mild full-disk fault, in milliseconds. Another server is the leader during such a fault.
 const LONGEST_MILD_MS: u64 = 8_000;
 
 fault! {
@@ -54,7 +54,7 @@ impl Fault for SlowDisk {
 }
 
 fault! {
-    /// On one host, writing files other than the raft log takes longer. Saving a snapshot is an example.
+    /// A host takes longer to write files other than the raft log, such as snapshots.
     SlowFileTasks("slow_jobs", "slow file tasks", Nothing) {
         /// Affected host.
         target: Target = Target::Leader,
@@ -91,7 +91,7 @@ impl Fault for SlowFileTasks {
 }
 
 fault! {
-    /// A host's disk is full.
+    /// A host's disk is full, or has only `spare` bytes free.
     FullDisk("full_disk", "full disk", Nothing) {
         /// Affected host.
         target: Target = Target::Leader,
@@ -107,7 +107,7 @@ impl FullDisk {
         Self { target, spare: *rng.pick(&[0, 100, 2_000]), ms }
     }
 
-    /// Draws a full disk of the leader, while all others have room.
+    /// Generates a mild fault in which only the leader's disk is full.
     pub(super) fn draw_mild(rng: &mut Rng) -> Self {
         Self { target: Target::Leader, spare: 0, ms: rng.between(LONGEST_MILD_MS / 2, LONGEST_MILD_MS) }
     }
@@ -163,7 +163,7 @@ impl Fault for FailedSync {
 
 fault! {
     /// A disk acknowledges syncs without performing them, and then the host loses power. The operator replaces the disk
-    /// with an empty one. Skipped if the cluster could lose its quorum.
+    /// with an empty one. Skipped if losing this host could cost the cluster its quorum.
     LyingSyncs("lying_syncs", "lying syncs", Members) {
         /// Affected host.
         target: Target = Target::Leader,
@@ -185,7 +185,8 @@ impl Fault for LyingSyncs {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let (host, replace) = (world.resolve(self.target), Duration::from_millis(self.wipe_ms));
-        // A server that starts may set aside another's log, and a power loss would bring that back.
+        // Skip a host that is down. When its server starts, it may set aside a previous server's log. If the disk faked
+        // that sync, a power loss would restore the old log.
         if world.hosts[host].agent.is_none() {
             return Ok(());
         }
@@ -207,8 +208,8 @@ impl Fault for LyingSyncs {
 }
 
 fault! {
-    /// A host gets an empty disk and rejoins as a new server with a new ID. Skipped if the cluster could lose its
-    /// quorum.
+    /// A host's disk is replaced with an empty one. The host then rejoins the cluster as a new server with a new ID.
+    /// Skipped if losing this host could cost the cluster its quorum.
     Wipe("wipe", "wipe", Members) {
         /// Affected host.
         target: Target = Target::Leader,
@@ -234,13 +235,13 @@ impl Fault for Wipe {
     }
 }
 
-/// Kind of a damaged file.
+/// The type of file to damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FileKind {
-    /// File of the log.
+    /// A raft log segment.
     Log,
-    /// Any other file: snapshots.
+    /// A snapshot file.
     Snapshot,
 }
 
@@ -258,8 +259,8 @@ impl FileKind {
 }
 
 fault! {
-    /// A host loses power, and one bit flips in one of its files. The server must detect the corruption if it needs the
-    /// affected data. Skipped if the cluster could lose its quorum.
+    /// A host loses power, and one bit flips in one of its files. If the server needs the corrupted data, it must
+    /// detect the corruption and refuse to start. Skipped if losing this host could cost the cluster its quorum.
     BitRot("rot", "bit rot", Members) {
         /// Affected host.
         target: Target = Target::Leader,
@@ -290,13 +291,14 @@ impl Fault for BitRot {
 
 fault! {
     /// A host loses power, and one of its files is truncated, emptied or deleted. The server must detect the missing
-    /// data. Skipped if the cluster could lose its quorum.
+    /// data. Skipped if losing this host could cost the cluster its quorum.
     LostFiles("lost_files", "lost files", Members) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Type of file to damage.
         file: FileKind = FileKind::Log,
-        /// Time until the operator replaces the disk, unless the server rejoins automatically.
+        /// Time until the operator replaces the disk. The disk is not replaced if the server can rejoin the cluster by
+        /// itself.
         wipe_ms: u64 = 1_000,
         /// Whether the host also gets a new address.
         moves: bool = false,
@@ -321,14 +323,15 @@ impl Fault for LostFiles {
 
 fault! {
     /// A host loses power, and the tail of its log is overwritten with zeros. File sizes do not change. The server must
-    /// detect the loss, unless only data that was synced immediately before the fault is lost. Skipped if the cluster
-    /// could lose its quorum.
+    /// detect the loss. It may fail to do so only if all the lost data was synced immediately before the fault. Skipped
+    /// if losing this host could cost the cluster its quorum.
     ZeroedLog("zeroed_log", "zeroed log", Members) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Part of the log that is lost.
         end: LogPart = LogPart::Tenth,
-        /// Time until the operator replaces the disk, unless the server rejoins automatically.
+        /// Time until the operator replaces the disk. The disk is not replaced if the server can rejoin the cluster by
+        /// itself.
         wipe_ms: u64 = 1_000,
     }
 }
@@ -349,10 +352,11 @@ impl Fault for ZeroedLog {
 }
 
 fault! {
-    /// All hosts lose power, and every server loses the tail of its log. A server with a damaged log may not vote, so
-    /// no leader can be elected. The operator uses `raft/peers.json` to recover the cluster from the server with the
-    /// most up-to-date log. The simulator never removes committed entries from that server's log. The run fails if the
-    /// recovery loses a committed entry. Skipped unless all servers agree on the raft configuration.
+    /// All hosts lose power, and every server loses the tail of its log. A server with a damaged log is not allowed to
+    /// vote, so no leader can be elected. The operator picks the server with the most up-to-date log, and recovers the
+    /// cluster from that server by writing the recovery file `raft/peers.json`. The simulator limits the damage on that
+    /// server, so that its log keeps every committed entry. The run fails if the recovery loses a committed entry.
+    /// Skipped unless all servers agree on the raft configuration.
     LostEnds("lost_ends", "lost ends", Recovery) {
         /// Part of the log that is lost on every server except the one used for recovery.
         end: LogPart = LogPart::Tenth,

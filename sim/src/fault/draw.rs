@@ -1,4 +1,4 @@
-//! Draws a schedule of faults.
+//! Generates random fault schedules for the scenarios.
 
 use lictor_core::rng::Rng;
 
@@ -12,25 +12,26 @@ use super::strangers::Stranger;
 use super::{Common, KINDS, Needs, ScheduledFault, Severity, Target};
 use crate::kernel::rng::RngExt as _;
 
-/// Parameters of a schedule.
+/// Parameters for generating a fault schedule.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Frame {
     pub(crate) hosts: usize,
     pub(crate) fault_ms: u64,
     pub(crate) election_ms: u64,
-    /// Whether an operator manages the members.
+    /// Whether an operator manages the cluster's membership.
     pub(crate) operated: bool,
-    /// Whether the agents manage the members themselves.
+    /// Whether the agents manage the cluster's membership themselves.
     pub(crate) pooled: bool,
-    /// Longest pause and partition, if some are to be much longer than an election.
+    /// The maximum duration of a pause or partition. Set only if these faults are allowed to last much longer than an
+    /// election.
     pub(crate) long_ms: Option<u64>,
 }
 
-/// Draws a schedule. Each seed prefers a few kinds of faults, so that some runs have only crashes and some only
+/// Generates a fault schedule. Each seed favors a few fault types, so that some runs have only crashes and others only
 /// partitions. Faults may overlap.
 pub(crate) fn draw(rng: &mut Rng, frame: Frame) -> Vec<ScheduledFault> {
     let Frame { fault_ms, election_ms, operated, pooled, .. } = frame;
-    // Some runs have no faults, or only mild ones, to find what must not happen then.
+    // Some runs have no faults or only mild ones, so that the checkers can apply stricter rules.
     match rng.below(20) {
         0 | 1 => return Vec::new(),
         2 => return draw_mild(rng, frame),
@@ -43,11 +44,11 @@ pub(crate) fn draw(rng: &mut Rng, frame: Frame) -> Vec<ScheduledFault> {
         .map(|(_, need)| *need)
         .collect();
     let mut weights = [0; KINDS.len()];
-    // What takes several steps of one kind would hardly ever come about among all of them.
+    // Enable only some fault types, because bugs that need several faults of one type would otherwise rarely appear.
     let share = *rng.pick(&[2, 4, 8, 1]);
-    for (weight, kind) in weights.iter_mut().zip(KINDS).filter(|(_, kind)| !kind.is_apart()) {
+    for (weight, kind) in weights.iter_mut().zip(KINDS).filter(|(_, kind)| !kind.is_generated_separately()) {
         *weight = if rng.one_in(share) { *rng.pick(&[1, 1, 4]) } else { 0 };
-        // Faults that only this scenario has are more frequent.
+        // Favor the faults that are specific to this scenario.
         *weight += u64::from(kind.needs != Needs::Nothing && rng.one_in(2));
         *weight *= u64::from(kind.needs.are_met(&available));
     }
@@ -65,9 +66,9 @@ pub(crate) fn draw(rng: &mut Rng, frame: Frame) -> Vec<ScheduledFault> {
     faults
 }
 
-/// Adds strangers to some schedules. They are no trouble for a cluster with a key, but one whose schedule asks for quick
-/// reactions is left alone.
-pub(crate) fn add_strangers(rng: &mut Rng, frame: Frame, faults: &mut Vec<ScheduledFault>) {
+/// Randomly adds `Stranger` faults to a schedule. These faults are harmless to an encrypted cluster. Even so, empty and
+/// mild schedules do not get them, because the checkers expect fast reactions under those schedules.
+pub(crate) fn add_unknown_peers(rng: &mut Rng, frame: Frame, faults: &mut Vec<ScheduledFault>) {
     if Severity::of(faults) < Severity::Full || !rng.one_in(3) {
         return;
     }
@@ -78,7 +79,8 @@ pub(crate) fn add_strangers(rng: &mut Rng, frame: Frame, faults: &mut Vec<Schedu
     faults.sort_by_key(|fault| fault.at_ms);
 }
 
-/// Adds to some schedules what an operator recovers the cluster from by hand: a renumbering of all machines, or the loss of all logs' ends.
+/// Randomly adds a fault that requires manual recovery. Either all hosts get new addresses, or all servers lose the
+/// tail of their logs.
 pub(crate) fn add_recovery(rng: &mut Rng, frame: Frame, faults: &mut Vec<ScheduledFault>) {
     if Severity::of(faults) < Severity::Full {
         return;
@@ -95,8 +97,8 @@ pub(crate) fn add_recovery(rng: &mut Rng, frame: Frame, faults: &mut Vec<Schedul
     }
 }
 
-/// Has all servers replaced in some of the schedules that last for minutes. As the operator waits for a sound cluster, few of the other
-/// faults stay.
+/// Randomly adds a fault that replaces all servers, if the schedule is long. Most other faults are then removed,
+/// because the operator waits for a healthy cluster.
 pub(crate) fn add_replacement(rng: &mut Rng, frame: Frame, faults: &mut Vec<ScheduledFault>) {
     if frame.long_ms.is_some() && Severity::of(faults) == Severity::Full && rng.one_in(2) {
         faults.retain(|_| rng.one_in(8));
@@ -106,7 +108,8 @@ pub(crate) fn add_replacement(rng: &mut Rng, frame: Frame, faults: &mut Vec<Sche
     }
 }
 
-/// Crashes leaders in some schedules while the servers of a datacenter agree on its ID.
+/// Randomly adds early leader crashes to a schedule. The crashes are timed to occur while the servers of a datacenter
+/// are agreeing on the datacenter's ID.
 pub(crate) fn add_early_crashes(rng: &mut Rng, faults: &mut Vec<ScheduledFault>) {
     if Severity::of(faults) == Severity::Full && rng.one_in(2) {
         for _ in 0..rng.between(1, 4) {
@@ -117,7 +120,7 @@ pub(crate) fn add_early_crashes(rng: &mut Rng, faults: &mut Vec<ScheduledFault>)
     }
 }
 
-/// Has a newcomer take the name of a datacenter in some schedules.
+/// Randomly adds a fault in which a new cluster claims the name of an existing datacenter.
 pub(crate) fn add_taken_name(rng: &mut Rng, fault_ms: u64, faults: &mut Vec<ScheduledFault>) {
     if Severity::of(faults) == Severity::Full && rng.one_in(2) {
         let taken = TakenName { datacenter: rng.below(2) as usize };
@@ -140,7 +143,8 @@ fn draw_mild(rng: &mut Rng, frame: Frame) -> Vec<ScheduledFault> {
     faults
 }
 
-/// Draws agents that come and go, and leave the others time to speak of it.
+/// Generates a schedule in which agents crash or leave one at a time. The gaps are long enough for gossip to spread
+/// each change.
 fn draw_departures(rng: &mut Rng, frame: Frame) -> Vec<ScheduledFault> {
     let mut faults = Vec::new();
     let mut at_ms = rng.between(Severity::MILD_GAP_MS / 2, Severity::MILD_GAP_MS);

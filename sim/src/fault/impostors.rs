@@ -1,4 +1,4 @@
-//! Impostors: agents that come with a name or an ID that a member has.
+//! A fault in which a fake agent uses the name or ID of an existing member.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,27 +19,28 @@ use crate::kernel::fault::IMPOSTOR;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_fault};
 
-/// What an impostor has in common with a member.
+/// The attribute that an impostor shares with a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Likeness {
-    /// The ID: it runs on a copy of the member's data, under a name of its own.
+    /// The impostor has the member's ID but a different name, as if it ran on a copy of the member's data.
     Id,
-    /// The name in capitals, with an ID of its own.
+    /// The impostor has the member's name in uppercase but a different ID.
     Name,
 }
 
 fault! {
-    /// A fake agent announces itself to all agents by gossip and then never responds. The fake agent uses either the
-    /// node ID of an existing member or that member's name in uppercase. In practice, a cloned data directory causes
-    /// such a duplicate ID. Skipped if the cluster could not tolerate losing that member.
+    /// A fake agent announces itself to all agents by gossip and then never responds. The fake agent copies either the
+    /// node ID or the name of an existing member. A copied ID simulates a cloned data directory. A copied name is
+    /// written in uppercase, so it differs from the member's name only in case. Skipped if the cluster could not
+    /// tolerate losing that member.
     Impostor("impostor", "impostor", Pool) {
         /// Member to impersonate.
         target: Target = Target::Leader,
         /// Attribute that the impostor copies.
         likeness: Likeness = Likeness::Name,
-        /// Amount by which the impostor's gossip incarnation number exceeds the member's. Gossip treats the higher
-        /// number as newer.
+        /// Amount by which the impostor's incarnation number exceeds the member's. The incarnation number is the
+        /// version of an agent's announcement, and gossip treats a higher number as newer.
         newer_by: u64 = 1,
     }
 }
@@ -61,7 +62,7 @@ impl Fault for Impostor {
         let Some(member) = agent.gossip().member(name).filter(|_| world.can_do_without(host)) else { return Ok(()) };
         let mut tags = member.tags.clone();
         if self.likeness == Likeness::Name {
-            // With the same ID it would be the member itself, which has moved.
+            // With the same ID, the impostor would look like the member itself at a new address.
             Arc::make_mut(&mut tags).insert(ID_TAG.to_owned(), PeerId::numbered(u64::MAX).0.to_string());
         }
         let claim = Message::Alive {

@@ -1,4 +1,4 @@
-//! Faults of machines and their processes.
+//! Host and process faults: crashes, power loss, pauses and clock errors.
 
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
@@ -8,7 +8,7 @@ use crate::kernel::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_fault};
 
-/// Longest pause of a host that nobody takes for failed, in milliseconds.
+/// The maximum duration of a mild pause, in milliseconds. A host that pauses for this long is not declared failed.
 const LONGEST_MILD_MS: u64 = 3_000;
 
 fault! {
@@ -105,7 +105,7 @@ impl Pause {
         Self { target, ms }
     }
 
-    /// Draws a pause that is long enough for others to wonder whether the host is alive, but no more.
+    /// Generates a short pause. Other members have time to suspect the host, but not to declare it failed.
     pub(super) fn draw_mild(rng: &mut Rng, frame: Frame) -> Self {
         let target = Target::Host(rng.below(frame.hosts as u64) as usize);
         Self { target, ms: rng.between(500, LONGEST_MILD_MS) }
@@ -127,8 +127,8 @@ impl Fault for Pause {
 }
 
 fault! {
-    /// The thread that runs an agent's state machine stalls, but the agent's other threads keep serving reads from the
-    /// most recently published state.
+    /// The thread that runs an agent's state machine stalls, but the agent's other threads keep serving reads. These
+    /// reads see the state as it was before the stall.
     Stall("stall", "stall", Nothing) {
         /// Affected host.
         target: Target = Target::Leader,
@@ -180,7 +180,8 @@ impl Fault for Drift {
 }
 
 fault! {
-    /// A host's wall clock jumps forward or backward. The agent sees the new time when it next starts.
+    /// A host's wall clock jumps forward or backward. The agent reads the wall clock only at startup, so it sees the
+    /// new time after its next restart.
     ClockJump("clock_jump", "clock jump", Nothing) {
         /// Affected host.
         target: Target = Target::Leader,

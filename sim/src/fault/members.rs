@@ -1,4 +1,4 @@
-//! Faults of membership: agents that move, leave, or are not wanted.
+//! Membership faults, in which agents change address, leave or are decommissioned.
 
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
@@ -11,8 +11,8 @@ use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_fault};
 
 fault! {
-    /// A host goes down and restarts at a different address. Skipped unless a quorum of servers keeps its known
-    /// addresses.
+    /// A host goes down and restarts at a different address. Skipped unless enough other servers to form a quorum are
+    /// still at their known addresses.
     Move("move", "move", Members) {
         /// Affected host.
         target: Target = Target::Leader,
@@ -37,7 +37,7 @@ impl Fault for Move {
 }
 
 fault! {
-    /// The operator temporarily removes a server from the raft configuration. The agent keeps running.
+    /// The operator temporarily removes a server from the raft configuration. The server's agent process keeps running.
     Decommission("dismissal", "decommission", Operator) {
         /// Affected host.
         target: Target = Target::Leader,
@@ -72,8 +72,9 @@ impl Fault for Decommission {
 }
 
 fault! {
-    /// All hosts get new addresses at once. No server knows an address at which to join the others, so the operator lists
-    /// the new addresses in `raft/peers.json`. Skipped unless all servers agree on the raft configuration.
+    /// All hosts get new addresses at once. The servers can no longer find each other, so the operator lists the new
+    /// addresses in each server's recovery file, `raft/peers.json`. Skipped unless all servers agree on the raft
+    /// configuration.
     Renumber("renumber", "renumbering", Recovery) {
         /// Time until the last host restarts.
         down_ms: u64 = 1_000,
@@ -95,8 +96,9 @@ impl Fault for Renumber {
 }
 
 fault! {
-    /// An agent leaves the gossip pool gracefully and stops. A server leaves only if a quorum remains, and always
-    /// rejoins later.
+    /// An agent leaves the gossip pool gracefully and stops. A server leaves only if the remaining servers form a
+    /// quorum. A server also always rejoins later, so the values `never` and `dies` of `then` affect only client
+    /// agents.
     Leave("leave", "leave", Pool) {
         /// Affected host.
         target: Target = Target::Leader,

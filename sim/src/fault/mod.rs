@@ -1,8 +1,8 @@
-//! Faults of a cluster. Each carries its own end, so that any of them can be removed from a plan without leaving
-//! something broken.
+//! The faults that the simulator can inject into a cluster. Each fault schedules its own end, so any fault can be
+//! removed from a plan without leaving the cluster broken.
 //!
-//! A fault is a type that implements [`Fault`]. Those of [`KINDS`] can be drawn from a seed and read from a plan's JSON. A
-//! program may schedule others, too.
+//! A fault is a type that implements [`Fault`]. The faults in [`KINDS`] can be generated from a seed and read from a
+//! plan's JSON. You can also schedule custom faults.
 
 pub mod aimed;
 pub mod catalog;
@@ -29,24 +29,26 @@ pub use crate::kernel::fault::{Fault, ScheduledFault, Target};
 use machines::Crash;
 use members::Leave;
 
-pub(crate) use draw::{Frame, add_early_crashes, add_recovery, add_replacement, add_strangers, add_taken_name, draw};
+pub(crate) use draw::{
+    Frame, add_early_crashes, add_recovery, add_replacement, add_taken_name, add_unknown_peers, draw,
+};
 
-/// What a schedule of faults asks of a cluster.
+/// How disruptive a fault schedule is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// Nothing.
+    /// There are no faults.
     None,
-    /// Only mild faults, one after the other.
+    /// There are only mild faults, one at a time.
     Mild,
-    /// Anything.
+    /// Any faults may occur, and they may overlap.
     Full,
 }
 
 impl Severity {
-    /// Least time between two mild faults, in milliseconds.
+    /// Minimum time between two mild faults, in milliseconds.
     const MILD_GAP_MS: u64 = 10_000;
 
-    /// Returns whether faults only make agents come and go, one after the other.
+    /// Returns whether the schedule contains only crashes and leaves, and they occur one at a time.
     pub(crate) fn has_departures_only(faults: &[ScheduledFault]) -> bool {
         let departs = |fault: &ScheduledFault| [Crash::KIND.name, Leave::KIND.name].contains(&fault.fault.name());
         faults.iter().all(departs) && faults.windows(2).all(|two| two[1].at_ms >= two[0].at_ms + Self::MILD_GAP_MS)
@@ -65,67 +67,67 @@ impl Severity {
     }
 }
 
-/// What a cluster needs to recover from a fault.
+/// What a cluster requires in order to recover from a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needs {
-    /// Nothing.
+    /// The cluster recovers on its own.
     Nothing,
-    /// Someone who adds and removes members: an operator, or the agents of a pool.
+    /// Membership management, by either an operator or the agents of a gossip pool.
     Members,
-    /// An operator.
+    /// The `operator` workload.
     Operator,
-    /// A pool of agents.
+    /// A gossip pool whose agents manage their own membership.
     Pool,
-    /// A pool with a gossip key. Such faults are drawn apart from the others.
+    /// An encrypted gossip pool. These faults are generated separately from the main schedule.
     Encryption,
-    /// An operator who recovers the cluster by hand. These are drawn apart, too.
+    /// An operator who recovers the cluster manually. These faults are generated separately from the main schedule.
     Recovery,
-    /// Other datacenters. These are drawn apart, too.
+    /// Several datacenters. These faults are generated separately from the main schedule.
     Datacenters,
 }
 
-/// Kind of a fault that can be drawn and read.
+/// A kind of fault. Faults of each kind can be generated from a seed and read from a plan.
 #[derive(Debug)]
 pub struct Kind {
-    /// Key in a plan.
+    /// The fault's key in a plan.
     pub key: &'static str,
-    /// Name in summaries.
+    /// The name shown in summaries.
     pub name: &'static str,
-    /// What a cluster needs to recover from it.
+    /// What a cluster requires in order to recover from the fault.
     pub needs: Needs,
-    /// Description, line by line.
+    /// The lines of the fault's description.
     about: &'static [&'static str],
-    /// Its settings in a plan.
+    /// The fault's settings in a plan.
     pub fields: &'static [Field],
     draw: fn(&mut Rng, Frame, Common) -> Arc<dyn Fault>,
     read: fn(Value) -> Result<Arc<dyn Fault>, serde_json::Error>,
 }
 
-/// Setting of a fault in a plan.
+/// One setting of a fault in a plan.
 #[derive(Debug)]
 pub struct Field {
-    /// Key in a plan.
+    /// The setting's key in a plan.
     pub key: &'static str,
-    /// Name of its type.
+    /// The name of the setting's Rust type.
     of_type: &'static str,
-    /// Description, line by line.
+    /// The lines of the setting's description.
     about: &'static [&'static str],
-    /// Value in a plan that leaves it out.
+    /// Returns the value to use if a plan omits the setting.
     default: fn() -> Value,
 }
 
-/// What most faults have in common, as drawn from a seed.
+/// Randomly generated parameters that most faults share.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Common {
     pub(crate) target: Target,
-    /// Duration.
+    /// Duration of the fault.
     pub(crate) ms: u64,
-    /// Downtime of a machine.
+    /// Downtime of the affected host.
     pub(crate) down_ms: u64,
 }
 
-/// Defines the type of a fault that can be drawn and read: its fields are its settings in a plan, each with its default. The comments
-/// are what `lictor-sim faults` prints.
+/// Defines a fault type that can be generated from a seed and read from a plan. Each field is a setting with a default
+/// value. `lictor-sim faults` prints the doc comments.
 macro_rules! fault {
     (
         $(#[doc = $doc:literal])*
@@ -167,7 +169,7 @@ macro_rules! fault {
 }
 pub(crate) use fault;
 
-/// Defines what all faults of [`KINDS`] say of themselves in the same way.
+/// Implements the `Fault` methods that are the same for all faults in [`KINDS`].
 macro_rules! of_kind {
     ($($host:ident)?) => {
         fn name(&self) -> &'static str {
@@ -189,7 +191,7 @@ macro_rules! of_kind {
 }
 pub(crate) use of_kind;
 
-/// All kinds of faults that can be drawn and read.
+/// All fault types that can be generated from a seed and read from a plan.
 pub const KINDS: [&Kind; 34] = [
     &machines::Crash::KIND,
     &machines::PowerCut::KIND,
@@ -231,7 +233,7 @@ fn read<F: Fault + DeserializeOwned + 'static>(settings: Value) -> Result<Arc<dy
     Ok(Arc::new(serde_json::from_value::<F>(settings)?))
 }
 
-/// Reads a fault of [`KINDS`] with its start time.
+/// Deserializes a fault and its start time. The fault must be listed in [`KINDS`].
 impl<'de> Deserialize<'de> for ScheduledFault {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
@@ -246,12 +248,12 @@ impl<'de> Deserialize<'de> for ScheduledFault {
 }
 
 impl ScheduledFault {
-    /// Returns what a cluster needs to recover from the fault.
+    /// Returns what a cluster requires in order to recover from the fault.
     pub(crate) fn needs(&self) -> Needs {
         KINDS.iter().find(|kind| kind.name == self.fault.name()).map_or(Needs::Nothing, |kind| kind.needs)
     }
 
-    /// Checks that all hosts which the fault names exist, and that the cluster has what it needs to recover from it.
+    /// Checks that the fault's target hosts exist and that the cluster can recover from the fault.
     pub(crate) fn check(&self, hosts: usize, available: &[Needs]) -> Result<(), String> {
         let (at_ms, name) = (self.at_ms, self.fault.name());
         if !self.needs().are_met(available) {
@@ -267,7 +269,8 @@ impl ScheduledFault {
 }
 
 impl Kind {
-    /// Adds the defaults of all fields that settings leave out. A field that is not known is then taken for a misspelt one.
+    /// Fills in the defaults for omitted fields. Fails if one field is missing and another is unknown, because that is
+    /// probably a typo.
     fn complete(&self, mut settings: Value) -> Result<Value, String> {
         let Value::Object(given) = &mut settings else { return Ok(settings) };
         let keys: Vec<&str> = self.fields.iter().map(|field| field.key).collect();
@@ -282,14 +285,14 @@ impl Kind {
         Ok(settings)
     }
 
-    /// Returns whether such faults are drawn apart from the others.
-    fn is_apart(&self) -> bool {
+    /// Returns whether faults of this type are generated separately from the main schedule.
+    fn is_generated_separately(&self) -> bool {
         matches!(self.needs, Needs::Encryption | Needs::Recovery | Needs::Datacenters)
             || self.key == replacement::Replacement::KIND.key
             || self.is_routine()
     }
 
-    /// Returns whether only the scenario `operations` draws such faults.
+    /// Returns whether only the `operations` scenario generates faults of this type.
     pub(crate) fn is_routine(&self) -> bool {
         [routine::FullDisks::KIND.key, routine::Bandwidth::KIND.key].contains(&self.key)
     }
@@ -319,7 +322,7 @@ impl fmt::Display for Needs {
     }
 }
 
-/// Reads a fault as an object with one entry: the key of its kind, and its settings.
+/// Deserializes a fault from an object with a single entry, which maps the fault's key to its settings.
 fn from_json<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<dyn Fault>, D::Error> {
     let object = serde_json::Map::deserialize(deserializer)?;
     let mut entries = object.into_iter();

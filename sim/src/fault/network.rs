@@ -1,4 +1,4 @@
-//! Faults of the network.
+//! Network faults: partitions, message loss, delay and duplication.
 
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
@@ -13,28 +13,29 @@ use crate::kernel::net::{LossyNetwork, Narrow};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_fault};
 
-/// Longest partition that is no trouble, if it leaves a way between any two hosts, in milliseconds.
+/// Maximum duration of a mild partition, in milliseconds. A mild partition leaves an indirect path between any two
+/// hosts.
 pub(crate) const LONGEST_MILD_MS: u64 = 10_000;
 
-/// Kind of a network partition.
+/// The shape of a network partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cut {
-    /// These hosts on one side, and the others on the other side.
+    /// The listed hosts are separated from all other hosts.
     Halves(Vec<usize>),
-    /// Nothing from these hosts reaches the others. The way back is open.
+    /// Messages from the listed hosts to the other hosts are blocked. The opposite direction stays open.
     OneWay(Vec<usize>),
     /// One host is isolated.
     Alone(Target),
-    /// Nothing from one host reaches any other.
+    /// All messages from one host are blocked.
     Mute(Target),
-    /// Nothing reaches one host.
+    /// All messages to one host are blocked.
     Deaf(Target),
-    /// Two halves that reach each other only through one host.
+    /// The network is split into two halves, and only the given host can reach both.
     Bridge(usize),
     /// Each host reaches only its two neighbours.
     Ring,
-    /// The leader and the agents that are no servers do not reach each other, unless there is no other server.
+    /// The leader is isolated from the client agents, unless it is the only server.
     Clients,
 }
 
@@ -57,7 +58,7 @@ impl Cut {
         }
     }
 
-    /// Returns the numbers of the hosts that the partition names.
+    /// Returns the numbers of the hosts that the partition refers to explicitly.
     fn hosts(&self) -> Vec<usize> {
         match self {
             Self::Halves(side) | Self::OneWay(side) => side.clone(),
@@ -67,7 +68,8 @@ impl Cut {
         }
     }
 
-    /// Returns the links that the partition blocks for this many milliseconds. `remark` ends its line in the event log.
+    /// Logs the start of a partition, and returns the links to block. `ms` is the partition's duration in milliseconds.
+    /// `remark` is appended to the log line.
     fn begin(&self, world: &mut World, ms: u64, remark: &str) -> Vec<(usize, usize)> {
         let hosts = world.host_count();
         let hit = match self {
@@ -103,7 +105,7 @@ impl Cut {
         pairs.filter(|(from, to)| from != to && blocked(*from, *to)).collect()
     }
 
-    /// Describes the partition, which hits these hosts.
+    /// Describes the partition. `hit` lists the affected hosts.
     fn describe(&self, world: &World, hit: &[usize]) -> String {
         let hosts = world.host_count();
         let who = if let [host] = hit { world.title(*host) } else { list(hit) };
@@ -130,7 +132,7 @@ impl Cut {
     }
 }
 
-/// Returns on which side of a bridge a host is.
+/// Returns whether a host is in the first half of a split network. `bridge` is the host that connects the two halves.
 const fn is_low(host: usize, bridge: usize, hosts: usize) -> bool {
     (host + hosts - bridge) % hosts <= hosts / 2
 }
@@ -150,7 +152,8 @@ impl Partition {
         Self { cut: Cut::draw(rng, frame.hosts), ms }
     }
 
-    /// Draws a partition that only agents notice which are no servers. It lasts for longer than they wait for a leader.
+    /// Generates a partition that affects only client agents. The partition outlasts the agents' timeout for finding a
+    /// leader.
     pub(super) fn draw_mild(rng: &mut Rng) -> Self {
         Self { cut: Cut::Clients, ms: rng.between(LONGEST_MILD_MS * 4 / 5, LONGEST_MILD_MS) }
     }
@@ -305,7 +308,7 @@ fault! {
         target: Target = Target::Leader,
         /// Size in bytes above which a message counts as large.
         above: usize = 1_000,
-        /// Dropped large messages per million.
+        /// Number of large messages, out of every million, that are dropped.
         loss_ppm: u32 = 100_000,
         /// Additional latency per byte of a large message, in microseconds.
         byte_us: u64 = 0,
@@ -358,7 +361,7 @@ impl Fault for NarrowLink {
 }
 
 fault! {
-    /// Every message is delivered a second time after a delay, in the original order.
+    /// Every message is delivered a second time after a delay. The copies arrive in the same order as the originals.
     Duplication("echo", "duplication", Nothing) {
         /// Delay of the second copy.
         after_ms: u64 = 100,

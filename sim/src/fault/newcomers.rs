@@ -1,15 +1,16 @@
-//! Newcomers among datacenters.
+//! A fault in which a new cluster claims the name of an existing datacenter.
 
 use lictor_core::rng::Rng;
 
 use super::{Common, Fault, Frame, fault, of_kind};
 use crate::kernel::CheckOutcome;
-use crate::kernel::abroad::datacenter_name;
+use crate::kernel::remote::datacenter_name;
 use crate::kernel::{World, log_fault};
 
 fault! {
-    /// A new server forms a separate cluster under the name of an existing datacenter, and joins the WAN gossip pool.
-    /// The new server is never stopped. The run fails if another server sends it a request.
+    /// A new server forms a separate cluster under the name of an existing datacenter, and joins the WAN gossip pool,
+    /// which connects the servers of all datacenters. The new server keeps running until the run ends. The run fails if
+    /// another server mistakes it for the existing datacenter and sends it a request.
     TakenName("taken_name", "taken name", Datacenters) {
         /// Index of the datacenter whose name the new server uses, counted from 0.
         datacenter: usize = 0,
@@ -33,8 +34,8 @@ impl Fault for TakenName {
             "a new cluster is about to claim the name of the existing datacenter {}",
             datacenter_name(self.datacenter)
         );
-        if let Some(abroad) = world.abroad_mut() {
-            abroad.taken_name = Some(self.datacenter);
+        if let Some(remote) = world.remote_mut() {
+            remote.taken_name = Some(self.datacenter);
         }
         Ok(())
     }

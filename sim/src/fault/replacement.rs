@@ -1,4 +1,4 @@
-//! Servers that are replaced, all of them, while no client agent hears of it.
+//! A fault that replaces all servers while the client agents are cut off.
 
 use lictor_core::api::agent::Request;
 use lictor_core::gossip::Status;
@@ -9,16 +9,18 @@ use super::{Common, Fault, Frame, fault, of_kind};
 use crate::kernel::CheckOutcome;
 use crate::kernel::{Ask, Phase, World, log_fault};
 
-/// Time between two looks of the operator at the cluster.
+/// Interval at which the operator checks the cluster.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 fault! {
-    /// The client agents are cut off from the servers. Meanwhile, the operator removes the client agents from the
-    /// servers' member lists. The operator also replaces the servers one at a time, without losing the quorum. Each new
-    /// server has an empty disk and a new address. When the partition heals, all server addresses that the client
-    /// agents know are outdated, so they must resolve the host names in their configuration.
+    /// The client agents are cut off from the servers. During the partition, the operator removes the client agents
+    /// from the servers' member lists, so that the servers do not try to contact them again. The operator also replaces
+    /// the servers one at a time, without losing the quorum. Each new server has an empty disk and a new address. When
+    /// the partition heals, all server addresses that the client agents know are outdated, so the client agents must
+    /// find the new servers by resolving the host names in their configuration.
     Replacement("replacement", "replacement of all servers", Pool) {
-        /// Time after which the partition heals, even if some servers have not been replaced.
+        /// Maximum duration of the partition. After this time, the partition heals even if some servers have not been
+        /// replaced.
         ms: u64 = 60_000,
     }
 }
@@ -51,7 +53,7 @@ fn links(world: &World) -> Vec<(usize, usize)> {
     (0..servers).flat_map(of_server).collect()
 }
 
-/// Replaces the servers from this host on, and then ends the partition.
+/// Replaces the servers one at a time, starting with `host`, and then ends the partition.
 fn replace_from(world: &mut World, mut host: usize, until: Instant) -> CheckOutcome {
     if world.phase() != Phase::Faults {
         return Ok(());
@@ -73,7 +75,8 @@ fn replace_from(world: &mut World, mut host: usize, until: Instant) -> CheckOutc
     Ok(())
 }
 
-/// Has the servers forget failed client agents, as they would after three days: until then they try to reach them. Returns their number.
+/// Makes the servers forget the failed client agents, and returns the number of prune requests. Otherwise the servers
+/// would keep trying to reach those agents for three days.
 fn prune_clients(world: &mut World) -> usize {
     let mut count = 0;
     for (host, client) in links(world).into_iter().filter(|(from, to)| from < to) {
@@ -87,7 +90,8 @@ fn prune_clients(world: &mut World) -> usize {
     count
 }
 
-/// Returns whether the servers see each other alive, and nobody else of whom they would tell a new one.
+/// Returns whether the servers see each other as alive, and see no other live member. If a server saw another live
+/// member, it could gossip about that member to a new server.
 fn sees_servers_alone(world: &World) -> bool {
     world.servers().filter_map(|(host, _)| world.agent(host)).all(|agent| {
         let pool = agent.gossip();

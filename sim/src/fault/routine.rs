@@ -1,5 +1,5 @@
-//! Trouble from everyday operation. The scenario `operations` has one such fault at a time, so that its checkers can demand an exact
-//! reaction to each.
+//! Faults that occur in everyday operation. The `operations` scenario injects them one at a time, so that its checkers
+//! can require an exact response to each fault.
 
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
@@ -11,7 +11,7 @@ use crate::kernel::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_fault};
 
-/// Time between the end of one fault and the beginning of the next, in milliseconds.
+/// Time between the end of one fault and the start of the next, in milliseconds.
 const GAP_MS: u64 = 15_000;
 
 fault! {
@@ -38,7 +38,7 @@ impl Fault for FullDisks {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let servers = world.plan.servers();
-        // Mostly the leader has space, and so takes entries that the others cannot.
+        // Usually leave the leader with free space, so that it accepts entries that its followers cannot store.
         let first = world.resolve(Target::Leader) + usize::from(!world.fault_rng.one_in(4));
         let full: Vec<usize> = (0..=servers / 2).map(|offset| (first + offset) % servers).collect();
         for host in full.iter().copied() {
@@ -61,7 +61,8 @@ impl Fault for FullDisks {
 }
 
 fault! {
-    /// The agent process stops, and restarts behind a link with limited bandwidth.
+    /// A host's inbound bandwidth is limited. If `down_ms` is greater than 0, the agent also crashes when the limit
+    /// starts, and has to catch up over the slow link after it restarts.
     Bandwidth("bandwidth", "limited bandwidth", Nothing) {
         /// Affected host.
         target: Target = Target::Follower,
@@ -86,7 +87,7 @@ impl Fault for Bandwidth {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let host = match self.target {
-            // A client agent replicates nothing.
+            // Pick a server, because a client agent does not replicate the log.
             Target::Follower => (world.resolve(Target::Leader) + 1) % world.plan.servers(),
             target => world.resolve(target),
         };
@@ -115,7 +116,7 @@ impl Fault for Bandwidth {
     }
 }
 
-/// Draws a schedule in which the cluster recovers from each fault before the next one begins.
+/// Generates a schedule in which the cluster recovers from each fault before the next one starts.
 pub(crate) fn draw(rng: &mut Rng, frame: Frame) -> Vec<ScheduledFault> {
     let common = Common { target: Target::Leader, ms: 0, down_ms: 0 };
     let (mut faults, mut at_ms) = (Vec::new(), GAP_MS);

@@ -1,4 +1,5 @@
-//! Strangers, who do not know the gossip key, and what no correct agent says.
+//! A fault with two attacks. A host without the gossip key sends forged gossip, and a real member sends invalid
+//! messages.
 
 use std::net::SocketAddr;
 
@@ -19,13 +20,14 @@ use super::{Common, Fault, Frame, Target, fault, of_kind};
 use crate::kernel::CheckOutcome;
 use crate::kernel::{World, log_fault};
 
-/// Address of a stranger.
+/// The address from which the forged gossip is sent.
 const NOWHERE: ([u8; 4], u16) = ([192, 0, 2, 1], 8301);
 
 fault! {
     /// An attacker without the gossip encryption key sends forged gossip to a host, claiming that all other members
-    /// have left. In addition, a real member sends that host three kinds of invalid messages: a request to leave, raft
-    /// messages with terms close to the maximum value, and a log entry that is not a valid command.
+    /// have left. In addition, a real member sends that host three kinds of invalid messages: a request to leave the
+    /// cluster (which only the host's own API may make), raft messages with terms close to `u64::MAX`, and a log entry
+    /// that is not a valid command.
     Stranger("stranger", "stranger", Encryption) {
         /// Affected host.
         target: Target = Target::Leader,
@@ -81,7 +83,7 @@ impl Fault for Stranger {
     }
 }
 
-/// Returns messages that the agent of a host must not follow.
+/// Returns invalid messages that the agent on `host` must reject.
 fn nonsense(world: &World, host: usize) -> Vec<Body> {
     let Some(agent) = &world.hosts[host].agent else { return Vec::new() };
     let raft = |term, kind| Body::Raft(Message { term, kind });

@@ -1,4 +1,5 @@
-//! A deterministic executor that the kernel drives. It needs no madsim, so guests have the same trace in every build.
+//! A deterministic executor for guest programs, driven by the simulator's kernel. The executor does not use madsim, so
+//! guests produce the same trace in every build.
 //!
 //! The executor polls ready tasks in a seeded random order. Polling takes no simulated time.
 
@@ -18,7 +19,7 @@ use lictor_core::time::{Duration, Instant};
 use super::mailbox::{Mailbox, Process, for_client};
 use super::program::{MAX_SLEEP, Program, Progress, Runtime, Task};
 
-/// Most polls at one instant. More polls mean that a task spins.
+/// The maximum number of polls at one simulated instant. Exceeding this limit means that a task is in a busy loop.
 const MAX_POLLS: usize = 100_000;
 
 type TaskId = u64;
@@ -26,7 +27,7 @@ type TaskId = u64;
 /// A deadline, and a sequence number that orders equal deadlines.
 type TimerKey = (Instant, u64);
 
-/// The state that wakers, timers and transports share with the executor. It is never locked while guest code runs.
+/// The state that wakers, timers and transports share with the executor. Its mutex is never held while guest code runs.
 #[derive(Default)]
 struct State {
     now: Instant,
@@ -48,7 +49,7 @@ pub(super) struct Executor {
     last_task: TaskId,
     /// Tasks to poll, including those of paused guests.
     ready: Vec<TaskId>,
-    /// The running processes by guest, and whether each is paused.
+    /// The running process of each guest, and whether that process is paused.
     processes: BTreeMap<usize, (Process, bool)>,
 }
 
@@ -64,7 +65,7 @@ impl Executor {
         Self { state: Arc::default(), mailbox, rng, tasks, last_task: 0, ready: Vec::new(), processes }
     }
 
-    /// Moves new and woken tasks to the ready list. Drops the tasks that dead processes have spawned.
+    /// Moves new and woken tasks to the ready list. Drops tasks that were spawned by dead processes.
     fn collect(&mut self) {
         loop {
             let spawned = std::mem::take(&mut lock(&self.state).spawned);
@@ -87,7 +88,7 @@ impl Executor {
         self.ready.retain(|id| self.tasks.contains_key(id));
     }
 
-    /// Removes and returns a random ready task of a guest that is not paused.
+    /// Removes and returns a random ready task. Skips the tasks of paused guests.
     fn pick(&mut self) -> Option<TaskId> {
         self.collect();
         let may_run = |place: &usize| !self.processes[&self.tasks[&self.ready[*place]].guest].1;
@@ -139,7 +140,7 @@ impl Runtime for Executor {
 }
 
 impl Drop for Executor {
-    /// Drops the tasks that destructors spawn, which would otherwise keep the shared state alive.
+    /// Drops any tasks that were spawned by destructors. Those tasks would otherwise keep the shared state alive.
     fn drop(&mut self) {
         self.processes.clear();
         self.tasks.clear();
@@ -191,7 +192,7 @@ impl Drop for Sleep {
     }
 }
 
-/// The client library's access to requests, time and tasks on this executor.
+/// The client library's transport on this executor, which provides requests, timers and task spawning.
 struct Transport {
     state: Arc<Mutex<State>>,
     mailbox: Mailbox,

@@ -1,4 +1,4 @@
-//! Faults of guest programs, as plain data in a plan.
+//! Faults for guest programs, stored as plain data in a plan.
 
 use std::fmt;
 
@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 use crate::kernel::rng::RngExt as _;
 use crate::plan::Plan;
 
-/// Key of the guests' settings in a plan. The faults are in its field `faults`.
+/// The key under which a plan stores the guests' settings. The `faults` field of these settings lists the guest faults.
 pub const KEY: &str = crate::plan::GUESTS;
 
-/// Longest fault that a plan may contain, and its latest start: one day, in milliseconds.
+/// Upper limit for a fault's start time and duration: one day, in milliseconds.
 const MAX_MS: u64 = 24 * 3_600_000;
 
-/// A fault of a guest. Every fault ends when the plan's fault phase ends, at the latest.
+/// A fault that affects a guest program. Every such fault ends by the end of the plan's fault phase.
 ///
 /// ```json
 /// { "at_ms": 4000, "target": "holder", "action": "pause", "ms": 50000 }
@@ -25,7 +25,7 @@ const MAX_MS: u64 = 24 * 3_600_000;
 pub struct GuestFault {
     /// Earliest start, in milliseconds since the start of the run.
     pub at_ms: u64,
-    /// The guest to hit.
+    /// The affected guest.
     pub target: Target,
     /// What happens to the guest.
     pub action: Action,
@@ -34,16 +34,17 @@ pub struct GuestFault {
     pub ms: u64,
 }
 
-/// Selects the guest that a fault hits, and the moment.
+/// Selects which guest a fault affects, and when.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Target {
     /// The guest with this name, such as `worker-1`, exactly at `at_ms`.
     Guest(String),
-    /// The next guest that is about to receive a response while one of its sessions holds a key.
+    /// The next guest to receive a response while holding a lock. The fault starts just before the response is
+    /// delivered.
     Holder,
-    /// The next guest that is about to receive the response to a read.
+    /// The next guest that receives the response to a read. The fault starts just before the response is delivered.
     Reader,
 }
 
@@ -58,9 +59,9 @@ pub enum Action {
     Kill,
     /// Kills the guest and starts it again immediately.
     Restart,
-    /// Holds back all traffic from and to the guest.
+    /// Holds back all traffic to and from the guest.
     CutOff,
-    /// Resets the connection of the guest's next successful write, after the write was applied.
+    /// Applies the guest's next successful write, and then resets the connection instead of replying.
     DropReply,
 }
 
@@ -74,7 +75,7 @@ impl GuestFault {
     /// Returns the guest faults of a plan.
     ///
     /// # Errors
-    /// Fails if a fault is malformed, or starts or lasts longer than one day.
+    /// Fails if a fault is malformed, or if its start time or duration exceeds one day.
     pub fn of(plan: &Plan) -> Result<Vec<Self>, String> {
         let Some(faults) = plan.workloads.get(KEY).and_then(|settings| settings.get("faults")) else {
             return Ok(Vec::new());
@@ -95,14 +96,16 @@ impl GuestFault {
         settings["faults"] = serde_json::json!(faults);
     }
 
-    /// Draws faults for the named guests. `long_ms` is an outage that outlasts a session and its lock delay.
+    /// Generates random faults for the named guests. `long_ms` is the duration of a long outage, which exceeds a
+    /// session's lifetime plus its lock delay.
     pub(crate) fn draw(rng: &mut Rng, guests: &[String], fault_ms: u64, long_ms: u64) -> Vec<Self> {
         use Action::{CutOff, DropReply, Kill, Pause, Restart};
 
         if guests.is_empty() || rng.one_in(10) {
             return Vec::new();
         }
-        // Many faults stop all guests at once, so half of the runs have few.
+        // With many faults, all guests tend to be stopped at the same time. Half of the runs therefore get only a few
+        // faults.
         let most = if rng.one_in(2) { 2 } else { 2 + guests.len() as u64 * 2 };
         let count = rng.between(1, most);
         let draw_one = |_| {
@@ -110,7 +113,7 @@ impl GuestFault {
             let target = match rng.below(4) {
                 0 => Target::Guest(rng.pick(guests).clone()),
                 1 => Target::Reader,
-                // A pause between a read and the write that depends on it is the most harmful one.
+                // A pause does the most harm between a read and the write that depends on it.
                 2 if action == Pause => Target::Reader,
                 _ => Target::Holder,
             };
@@ -119,7 +122,7 @@ impl GuestFault {
                 _ if rng.one_in(3) => rng.between(100, long_ms.max(100)),
                 _ => rng.between(long_ms, long_ms * 5 / 4),
             };
-            // The fault phase would cut short a long fault that starts late.
+            // Start long faults early enough that the end of the fault phase does not cut them short.
             let latest = fault_ms.saturating_sub(ms).max(fault_ms / 4);
             Self { at_ms: rng.between(0, latest), target, action, ms }
         };

@@ -1,4 +1,4 @@
-//! Turns the HTTP requests of guests into calls of the kernel, with the translation that the real server uses.
+//! Converts the guests' HTTP requests into kernel calls, using the same translation as the real server.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,17 +23,17 @@ pub(super) struct Delivery {
     pub(super) kind: ResponseKind,
 }
 
-/// What a response tells the guest.
+/// The kind of result that a response carries.
 #[derive(Debug)]
 pub(super) enum ResponseKind {
-    /// The result of a read. For a single key, this has the key and a description of its value.
+    /// The result of a read. For a single-key read, this holds the key and a description of its value.
     Read(Option<(Bytes, String)>),
-    /// A write was applied. This has the method and the path.
+    /// A write was applied. This holds the request's method and path.
     Applied(String),
     Other,
 }
 
-/// A request that waits for an agent.
+/// A request that is waiting for an agent's reply.
 struct Open {
     id: RequestId,
     method: Method,
@@ -72,7 +72,7 @@ impl Gateway {
             Translation::Ask(question) => question,
             Translation::Respond(response) | Translation::Unsupported(response) => return immediately(Ok(response)),
         };
-        // A request without a token gets the management token, like those of other workloads.
+        // A request without a token gets the management token, as in other workloads.
         let ask = match question.call.token.as_ref().filter(|token| !token.is_empty()) {
             Some(token) => Ask::of(question.call.clone()).with_token(Some(token.clone())),
             None => Ask::of(question.call.clone()),
@@ -98,7 +98,7 @@ impl Gateway {
         self.open.keys().for_each(|call| world.cancel(*call));
     }
 
-    /// Translates the end of a call into the response for the guest.
+    /// Translates a call's outcome into the response for the guest.
     ///
     /// # Errors
     /// Fails if an agent renewed a session that had ended.

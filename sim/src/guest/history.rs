@@ -5,10 +5,10 @@ use std::fmt;
 use bytes::Bytes;
 use lictor_core::time::{Duration, Instant};
 
-/// Most bytes of a value that messages show.
+/// Maximum number of bytes of a value shown in messages.
 const SHOWN_BYTES: usize = 60;
 
-/// A committed change of a key. It comes from the simulator's own record of the log, not from an agent's answer.
+/// A committed change to a key. The data comes from the simulator's record of the log, not from an agent's response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Change {
@@ -20,11 +20,11 @@ pub struct Change {
     pub value: Option<Bytes>,
     /// The session that holds the key after the change.
     pub session: Option<String>,
-    /// The guest whose request made the change, or `None` if the end of a session made it. If several guests have
-    /// identical writes in flight, this is the guest that sent its write last.
+    /// The guest whose request made the change, or `None` if the end of a session caused the change. If several guests
+    /// have identical writes in flight, the last sender counts as the writer.
     pub writer: Option<String>,
-    /// The keys that sessions of the writer held just before the change. If several guests have identical writes in
-    /// flight, the keys of all of them are listed.
+    /// The keys whose locks the writer held just before the change. If several guests have identical writes in flight,
+    /// the list includes the locks of all those guests.
     pub writer_locks: Vec<String>,
 }
 
@@ -47,7 +47,7 @@ impl Change {
     }
 }
 
-/// Quotes a key or a value. Long ones are cut.
+/// Quotes a key or value, and truncates it if it is long.
 pub(crate) fn quote(bytes: &[u8]) -> String {
     let shown = &bytes[..bytes.len().min(SHOWN_BYTES)];
     let quoted = match std::str::from_utf8(bytes) {
@@ -64,7 +64,8 @@ pub(crate) enum When {
     End,
 }
 
-/// A check of a key's changes, oldest first. Its second argument is the end of the fault phase.
+/// A function that checks a key's changes, which are ordered oldest first. The second argument is the end of the fault
+/// phase.
 type Check = dyn FnMut(&[Change], Instant) -> Result<(), String> + Send;
 
 /// A rule about the history of one key.
@@ -76,7 +77,8 @@ pub(crate) struct Invariant {
 }
 
 impl Invariant {
-    /// Creates an invariant. The rule's name includes the key, so that shrinking keeps to one failure.
+    /// Creates an invariant. The rule's name includes the key. This prevents the shrinker from switching to a failure
+    /// on another key.
     pub(crate) fn new(
         name: &str,
         key: &str,
@@ -86,12 +88,13 @@ impl Invariant {
         Self { rule: format!("guest/{name}/{key}"), key: key.to_owned().into(), when, check: Box::new(check) }
     }
 
-    /// Requires each number written to `key` to be at least the previous one, or greater if `is_strict`.
+    /// Returns an invariant that requires the number in `key` to never decrease. If `is_strict` is set, each number
+    /// must be greater than the previous one.
     pub(crate) fn monotonic(key: &str, is_strict: bool) -> Self {
         let (name, shown) = (if is_strict { "always-increases" } else { "never-decreases" }, quote(key.as_bytes()));
         Self::new(name, key, When::EveryChange, move |changes, _| {
             let Some((last, earlier)) = changes.split_last() else { return Ok(()) };
-            // A deletion writes no number, and neither does the end of a session that held the key.
+            // Skip changes that write no number: deletions, and the end of a session that held the key.
             let (Some(value), Some(writer)) = (&last.value, &last.writer) else { return Ok(()) };
             let Some(new) = last.number() else {
                 return Err(format!("{writer} wrote {} to {shown}, which is not a decimal integer", quote(value)));
@@ -105,7 +108,7 @@ impl Invariant {
         })
     }
 
-    /// Requires the writer of `key` to hold `lock`.
+    /// Returns an invariant that requires a guest to hold `lock` whenever the guest writes `key`.
     pub(crate) fn needs_lock(key: &str, lock: &str) -> Self {
         let (shown, lock) = (quote(key.as_bytes()), lock.to_owned());
         Self::new("needs-lock", key, When::EveryChange, move |changes, _| match changes.last() {
@@ -116,7 +119,7 @@ impl Invariant {
         })
     }
 
-    /// Requires a guest to change `key` after the fault phase.
+    /// Returns an invariant that requires some guest to change `key` after the fault phase has ended.
     pub(crate) fn keeps_changing(key: &str) -> Self {
         let shown = quote(key.as_bytes());
         Self::new("keeps-changing", key, When::End, move |changes, healed| {

@@ -29,7 +29,7 @@ pub(super) fn for_client(result: HttpResult) -> Result<Response<Body>, Transport
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Process {
     pub(super) guest: usize,
-    /// Number of earlier starts of the guest.
+    /// Number of times that the guest was started before this process.
     pub(super) generation: u64,
 }
 
@@ -42,7 +42,7 @@ pub(super) enum Message {
     Cancel(RequestId),
     /// The guest's main function returned.
     Exit { process: Process, error: Option<String> },
-    /// A line for the story.
+    /// A line to add to the failure summary.
     Log { guest: usize, text: String },
 }
 
@@ -57,7 +57,7 @@ struct State {
     reader: Option<Waker>,
     last_id: RequestId,
     slots: BTreeMap<RequestId, Slot>,
-    /// The guest whose task is being polled. A panic leaves it set.
+    /// The guest whose task is being polled. The field remains set if that task panics.
     polling: Option<usize>,
 }
 
@@ -91,7 +91,8 @@ impl Mailbox {
         PendingResponse { mailbox: self.clone(), id }
     }
 
-    /// Wraps a task of `guest`, so that [`panicked_guest`](Self::panicked_guest) can attribute its panic.
+    /// Wraps one of `guest`'s tasks. If the task panics, [`panicked_guest`](Self::panicked_guest) can then identify the
+    /// guest.
     pub(super) fn attribute(&self, guest: usize, mut task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
         let mailbox = self.clone();
         Box::pin(poll_fn(move |context| {
@@ -102,7 +103,8 @@ impl Mailbox {
         }))
     }
 
-    /// Returns the guest whose task panicked, or `None` if the task was not [attributed](Self::attribute).
+    /// Returns the guest whose task panicked, or `None` if the task was not wrapped with
+    /// [`attribute`](Self::attribute).
     pub(super) fn panicked_guest(&self) -> Option<usize> {
         self.lock().polling
     }
@@ -112,7 +114,7 @@ impl Mailbox {
         std::mem::take(&mut self.lock().messages)
     }
 
-    /// Returns `Ready` if there is a message. Otherwise the next message wakes the task.
+    /// Returns `Ready` if a message is waiting. Otherwise registers the task to be woken by the next message.
     #[cfg(madsim)]
     pub(super) fn poll_message(&self, context: &Context<'_>) -> Poll<()> {
         let mut state = self.lock();
@@ -123,7 +125,7 @@ impl Mailbox {
         Poll::Pending
     }
 
-    /// Returns whether the guest still waits for the response to a request.
+    /// Returns whether the guest is still waiting for the response to a request.
     pub(super) fn is_pending(&self, id: RequestId) -> bool {
         self.lock().slots.contains_key(&id)
     }

@@ -1,7 +1,7 @@
 //! Guest programs: ordinary async functions that use the HTTP API of the simulated agents.
 //!
-//! [`Test`](crate::Test) is the entry point. This module has the types that a test meets beyond that: the environment of
-//! a [`Guest`], the [faults](GuestFault) of guests in a plan, and the [changes](Change) that invariants inspect.
+//! [`Test`](crate::Test) is the entry point. This module contains the other types that a test uses: the environment of
+//! a [`Guest`], the guest [faults](GuestFault) in a plan, and the [changes](Change) that invariants inspect.
 //!
 //! Guests run on one of two runtimes:
 //!

@@ -1,4 +1,4 @@
-//! Runs each guest on a madsim node of its own, with madsim's time, tasks and TCP.
+//! Runs each guest on its own madsim node, with madsim's time, tasks and TCP.
 //!
 //! Each agent is represented by a node with an HTTP server, which passes requests to the kernel. The agents themselves
 //! stay on the kernel's network and disks.
@@ -26,13 +26,13 @@ use super::mailbox::{Mailbox, Process};
 use super::program::{Guest, Program, Progress, Runtime, Task};
 pub use stream::Stream;
 
-/// Shortest turn of madsim. Its timers have a resolution of one millisecond.
+/// The minimum length of one madsim turn. madsim's timers have a resolution of one millisecond.
 const MIN_TURN: Duration = Duration::from_millis(2);
 
-/// Address of the first agent. The other agents follow.
+/// Address of the first agent. The other agents have consecutive addresses.
 const FIRST_AGENT: Ipv4Addr = Ipv4Addr::new(10, 1, 0, 1);
 
-/// Address of the first guest. The other guests follow.
+/// Address of the first guest. The other guests have consecutive addresses.
 const FIRST_GUEST: Ipv4Addr = Ipv4Addr::new(10, 2, 0, 1);
 
 const HTTP_PORT: u16 = 8500;
@@ -45,14 +45,14 @@ fn guest_ip(guest: usize) -> IpAddr {
     Ipv4Addr::from_bits(FIRST_GUEST.to_bits() + guest as u32).into()
 }
 
-/// Returns the number of the guest with this address, if there are `guests` guests.
+/// Returns the number of the guest with this address. `guests` is the total number of guests.
 fn guest_at(ip: IpAddr, guests: usize) -> Option<usize> {
     (0..guests).find(|guest| guest_ip(*guest) == ip)
 }
 
 /// Methods that exist only with `--cfg madsim`.
 impl Guest {
-    /// Returns the address of the HTTP API of the guest's agent, on madsim's network.
+    /// Returns the HTTP address of the guest's agent on madsim's network.
     #[must_use]
     pub fn agent_address(&self) -> SocketAddr {
         agent_address(self.host)
@@ -74,7 +74,8 @@ impl Guest {
     }
 }
 
-/// A change of a guest's node. Changes run guest code, such as destructors, so they are applied inside the runtime.
+/// A pending change to a guest's node. A change can run guest code, such as destructors, so it must be applied inside
+/// the madsim runtime.
 enum Change {
     Start(Task),
     Kill,
@@ -92,7 +93,7 @@ pub(super) struct Nodes {
 }
 
 impl Nodes {
-    /// Creates a node for each program and an HTTP server for each of `hosts` agents.
+    /// Creates a madsim node for each program, and an HTTP server for each agent. `hosts` is the number of agents.
     pub(super) fn new(mailbox: Mailbox, seed: u64, programs: &[&Program], hosts: usize) -> Self {
         let runtime = madsim::runtime::Runtime::with_seed_and_config(seed, madsim::Config::default());
         let (time, nodes) = runtime.block_on(async {
@@ -177,7 +178,7 @@ impl Runtime for Nodes {
 }
 
 impl Drop for Nodes {
-    /// Kills all nodes, because tasks and timers refer to each other and would leak.
+    /// Kills all nodes. Their tasks and timers refer to each other, and would otherwise leak.
     fn drop(&mut self) {
         if std::thread::panicking() {
             return;

@@ -16,7 +16,7 @@ use crate::kernel::oracle::session::End;
 use crate::kernel::{Answer, CheckOutcome, World};
 use crate::violation::Violation;
 
-/// What the guests have done to the store.
+/// A record of the guests' changes to the store.
 #[derive(Debug)]
 pub(super) struct Observer {
     names: Vec<String>,
@@ -24,17 +24,19 @@ pub(super) struct Observer {
     pub(super) story: Story,
     /// The last entry that was observed.
     observed: Index,
-    /// Writes that are in flight or have an unknown outcome, with their guests.
+    /// The writes that are in flight or have an unknown outcome. Each entry includes the guest that sent the write.
     writes: BTreeMap<CallId, (usize, Vec<Effect>)>,
     /// The guest that created each session.
     owners: BTreeMap<SessionId, usize>,
-    /// The keys that the guests' sessions hold.
+    /// The session that holds each locked key. Only the guests' sessions are included.
     held: BTreeMap<Bytes, SessionId>,
-    /// The quoted prefix of the semaphore for each contender key. A contender holds its key even while it waits.
+    /// Maps each semaphore contender's key to the semaphore's prefix, which is stored in quotes. A contender holds the
+    /// lock on its key even while it waits for the semaphore.
     semaphores: BTreeMap<Bytes, String>,
-    /// Changes of the keys that have invariants.
+    /// The change history of each key that has an invariant.
     histories: BTreeMap<Bytes, Vec<Change>>,
-    /// Longest time from the last renewal of a guest's session to the end of its lock delay.
+    /// The longest time that a guest's session can keep a key unavailable. It is measured from the session's last
+    /// renewal to the end of its lock delay.
     pub(super) longest_session: Duration,
     /// Number of locks that guests lost because a session ended.
     pub(super) losses: u64,
@@ -57,7 +59,7 @@ impl Observer {
         }
     }
 
-    /// Returns whether a session of the guest holds a key.
+    /// Returns whether the guest holds a lock through any of its sessions.
     pub(super) fn is_holder(&self, guest: usize) -> bool {
         self.held.values().any(|session| self.owners[session] == guest)
     }
@@ -70,7 +72,8 @@ impl Observer {
         }
     }
 
-    /// Records the end of a guest's call. The log must have been [followed](Self::follow) up to this point.
+    /// Records the end of a guest's call. The caller must first process all committed entries with
+    /// [`follow`](Self::follow).
     pub(super) fn handle_answer(&mut self, world: &World, guest: usize, id: CallId, answer: &Answer) {
         if !matches!(answer.clone().outcome(), Outcome::Unknown(_)) {
             self.writes.remove(&id);
@@ -152,7 +155,8 @@ impl Observer {
         self.check(world, writer, |invariant| invariant.when == When::EveryChange && invariant.key == key)
     }
 
-    /// Records that a key has a new holder or none. `end` is set if the previous holder's session has just ended.
+    /// Records that a key's lock has passed to a new holder or has been released. `end` is set if the previous holder's
+    /// session has just ended.
     fn handle_new_holder(
         &mut self,
         world: &mut World,
@@ -179,7 +183,7 @@ impl Observer {
                 None => (Topic::Lock, released),
                 Some(End::Expired) => loses("expired"),
                 Some(End::Destroyed) => loses("was destroyed"),
-                Some(End::Invalidated) => loses("was invalidated by a failed node or check"),
+                Some(End::Invalidated) => loses("was invalidated by a node failure or a failed health check"),
             };
             self.losses += u64::from(end.is_some());
             self.story.add(world, at, guest, topic, text);
@@ -196,7 +200,7 @@ impl Observer {
         }
     }
 
-    /// Checks the invariants for the end of a run.
+    /// Checks the invariants that apply at the end of a run.
     pub(super) fn check_end(&mut self, world: &mut World) -> CheckOutcome {
         self.follow(world)?;
         self.check(world, None, |invariant| invariant.when == When::End)

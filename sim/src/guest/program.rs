@@ -9,7 +9,7 @@ use lictor_core::time::{Duration, Instant};
 
 use super::mailbox::{Mailbox, Message, Process};
 
-/// Longest sleep. It is longer than any run, and keeps deadlines from overflowing.
+/// Maximum sleep duration. It is longer than any run, and keeps deadlines from overflowing.
 pub(super) const MAX_SLEEP: Duration = Duration::from_secs(365 * 86_400);
 
 /// A task of a guest.
@@ -19,8 +19,8 @@ type Main = dyn Fn(Guest) -> Pin<Box<dyn Future<Output = Option<String>> + Send>
 
 /// The return type of a guest's main function: `()`, `Result<(), E>`, or `!`.
 ///
-/// A guest that returns an error is started again after one second, as a service manager would do. A guest that returns
-/// successfully stays finished. A returned error does not fail the test.
+/// If a guest returns an error, the simulator restarts it after one second, like a service manager. The error does not
+/// fail the test. A guest that returns successfully is not restarted.
 pub trait Exit {
     /// Returns the error message, or `None` on success.
     fn into_error(self) -> Option<String>;
@@ -38,7 +38,7 @@ impl<T, E: fmt::Display> Exit for Result<T, E> {
     }
 }
 
-/// Names the never type, which stable Rust accepts only as a return type.
+/// A helper module that gives the never type a name. Stable Rust accepts `!` only as a return type.
 mod never {
     #[allow(unreachable_pub, reason = "it is part of a public impl")]
     pub trait Function {
@@ -75,7 +75,7 @@ impl Guest {
         &self.name
     }
 
-    /// Returns the guest's position among the copies of its program, from 0.
+    /// Returns the guest's zero-based index among the copies of its program.
     #[must_use]
     pub const fn copy(&self) -> usize {
         self.copy
@@ -87,7 +87,7 @@ impl Guest {
         self.client.clone()
     }
 
-    /// Adds a line to the event log. The story of a failure shows the last lines of the guests involved.
+    /// Adds a line to the event log. A failure summary shows the last lines of the guests involved.
     pub fn log(&self, text: impl fmt::Display) {
         self.mailbox.post(Message::Log { guest: self.process.guest, text: text.to_string() });
     }
@@ -158,20 +158,22 @@ pub(super) trait Runtime: fmt::Debug + Send {
 
     fn set_paused(&mut self, guest: usize, is_paused: bool);
 
-    /// Cuts or restores the guest's links to other guests. The supervisor holds back its traffic with agents.
+    /// Cuts or restores the guest's links to other guests. This does not affect traffic to and from agents, which the
+    /// supervisor holds back itself.
     fn set_cut_off(&mut self, _guest: usize, _is_cut_off: bool) {}
 
     /// Runs the tasks that are ready. `next_event` is the time of the kernel's next event.
     ///
     /// # Errors
-    /// Returns the number of a guest that keeps running without waiting for anything.
+    /// Fails if a guest is in a busy loop. The error holds that guest's number.
     fn run(&mut self, now: Instant, next_event: Instant) -> Result<Progress, usize>;
 }
 
 /// The result of [`Runtime::run`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Progress {
-    /// The guests' time, at which they posted their messages. It is never before the kernel's time.
+    /// The time at which the guests posted their messages, according to their clock. This is never earlier than the
+    /// kernel's time.
     pub(super) reached: Instant,
     /// Time at which the runtime must run again.
     pub(super) wake_at: Option<Instant>,

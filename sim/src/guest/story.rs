@@ -1,4 +1,4 @@
-//! Collects what guests did and suffered, and selects the lines that explain a violation.
+//! Records the guests' actions and faults, and selects the lines that explain a violation.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use lictor_core::time::Instant;
 use crate::kernel::World;
 use crate::violation::Violation;
 
-/// Most lines that the report of a panic shows.
+/// Maximum number of lines shown in the report of a panic.
 const LINES_BEFORE_PANIC: usize = 10;
 
 /// The kind of a line.
@@ -41,13 +41,14 @@ pub(super) struct Story {
 }
 
 impl Story {
-    /// Adds a line about something that happened at `at`, and copies it to the event log.
+    /// Adds a line about an event at time `at`, and copies it to the event log.
     pub(super) fn add(&mut self, world: &mut World, at: Instant, guest: usize, topic: Topic, text: String) {
         world.log_line(&text);
         self.lines.push(Line { at, guest, topic, text });
     }
 
-    /// Returns the last lines about `guest`, or about all guests if it is `None`, oldest first.
+    /// Returns the last lines about `guest`, oldest first. If `guest` is `None`, returns the last lines about all
+    /// guests.
     pub(super) fn last_lines(&self, guest: Option<usize>) -> Vec<(Instant, String)> {
         let lines = self.lines.iter().rev().filter(|line| guest.is_none_or(|guest| line.guest == guest));
         let mut last: Vec<_> = lines.take(LINES_BEFORE_PANIC).map(|line| (line.at, line.text.clone())).collect();
@@ -55,7 +56,8 @@ impl Story {
         last
     }
 
-    /// Adds the lines to `violation` that explain what `suspect` did to `key`. Either may be unknown.
+    /// Adds explanatory lines to `violation`. The lines show what the guest `suspect` did to `key`. Pass `None` for
+    /// `suspect` or `key` if it is unknown.
     pub(super) fn explain(&self, violation: Violation, suspect: Option<usize>, key: Option<&Bytes>) -> Violation {
         let places = |is_wanted: &dyn Fn(&Line) -> bool| -> Vec<usize> {
             (0..self.lines.len()).filter(|place| is_wanted(&self.lines[*place])).collect()

@@ -1,4 +1,4 @@
-//! The workload that starts guests, carries their requests, and applies their faults.
+//! The workload that starts guests, forwards their requests, and injects their faults.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,11 +25,11 @@ use crate::violation::Violation;
 /// One-way latency between a guest and its agent. It is constant, so messages stay in order.
 const LATENCY: Duration = Duration::from_millis(1);
 
-/// Time until a guest that returned an error starts again.
+/// Delay before a guest that returned an error is restarted.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 counts! {
-    /// What happened to the guests.
+    /// Counters for guest requests and faults.
     GuestCounts {
         /// HTTP requests.
         requests: "requests",
@@ -55,10 +55,11 @@ pub(crate) enum RuntimeKind {
 }
 
 impl RuntimeKind {
-    /// Returns the longest time that a response needs from the mailbox to the guest's code.
+    /// Returns the maximum delivery time of a response, from the mailbox to the guest's code.
     ///
-    /// A pause that a response triggers must wait this long. Otherwise the guest would resume with an expired timeout
-    /// instead of the old response. The requests that the guest sends in the meantime are held back until it resumes.
+    /// If a response triggers a pause, the pause must be delayed by this time. Otherwise the guest would see an expired
+    /// timeout when it resumes, instead of the outdated response. Any requests that the guest sends during the delay
+    /// are held back until it resumes.
     const fn delivery_time(self) -> Duration {
         match self {
             Self::Executor => Duration::ZERO,
@@ -68,7 +69,7 @@ impl RuntimeKind {
     }
 }
 
-/// Something that the supervisor has scheduled.
+/// An action that the supervisor has scheduled.
 #[derive(Debug)]
 enum Step {
     /// Run the guests' tasks.
@@ -81,7 +82,7 @@ enum Step {
     Fault(GuestFault),
     /// The pause of this guest takes effect.
     Suspend(usize),
-    /// A pause, a cut or a downtime of this guest may be over.
+    /// This guest's pause, network cut or downtime may have ended.
     Recover(usize),
     /// An invariant was violated.
     Fail(String),
@@ -96,14 +97,14 @@ struct Member {
     starts_at: Option<Instant>,
     paused_until: Option<Instant>,
     cut_until: Option<Instant>,
-    /// Requests and responses that wait for the end of a cut or pause.
+    /// Requests and responses that are waiting for a network cut or pause to end.
     held_back: Vec<Step>,
     drops_next_reply: bool,
     /// The last time at which the guest started or resumed.
     running_since: Instant,
 }
 
-/// The parts that exist from the start of a run.
+/// The supervisor's components that are created when the run starts.
 #[derive(Debug)]
 struct Started {
     /// The runtime, until the guests are stopped.
@@ -111,12 +112,12 @@ struct Started {
     gateway: Gateway,
 }
 
-/// The circumstances of a guest's panic. The run's violation has only the panic's message and location.
+/// Context for a guest's panic. The run's violation contains only the panic's message and location.
 #[derive(Debug)]
 pub(crate) struct GuestPanic {
-    /// The guest's name. It is unknown for a destructor, and for a task that was spawned directly on madsim.
+    /// The guest's name, or `None` for a panic in a destructor or in a task spawned directly on madsim.
     pub(crate) name: Option<String>,
-    /// The last lines about that guest, or about all guests if it is unknown.
+    /// The last log lines about the guest that panicked. If that guest is unknown, the lines cover all guests.
     pub(crate) lines: Vec<(Instant, String)>,
 }
 
@@ -132,7 +133,8 @@ pub(crate) struct Supervisor {
     last_step: u64,
     /// Time of the earliest scheduled [`Step::Run`].
     runs_at: Option<Instant>,
-    /// Faults that wait for a response to their target.
+    /// The faults that are waiting for a trigger. A fault starts when a guest that matches its target receives a
+    /// response.
     armed: Vec<GuestFault>,
     counts: GuestCounts,
     panic: Arc<OnceLock<GuestPanic>>,
@@ -171,13 +173,14 @@ impl Supervisor {
         Arc::clone(&self.panic)
     }
 
-    /// Returns since when a guest has been running without a pause, or `None` if it is paused or down.
+    /// Returns the time at which a guest last started or resumed, or `None` if it is paused or down.
     pub(crate) fn running_since(&self, guest: usize) -> Option<Instant> {
         let member = &self.guests[guest];
         (member.is_running && member.paused_until.is_none()).then_some(member.running_since)
     }
 
-    /// Adds the lines that explain what `guest` did to `key`, and returns the violation as the error of a check.
+    /// Adds lines to `violation` that show what `guest` did to `key`. Returns the violation in the string form that
+    /// checkers use for errors.
     pub(crate) fn explain(&self, violation: Violation, guest: Option<usize>, key: Option<&Bytes>) -> String {
         self.observer.story.explain(violation, guest, key).into()
     }
@@ -203,7 +206,7 @@ impl Supervisor {
         self.started.as_mut()?.runtime.as_mut()
     }
 
-    /// Changes the runtime, and schedules a run so that the change takes effect.
+    /// Applies `change` to the runtime, and schedules a run so that the change takes effect.
     fn control(&mut self, world: &mut World, change: impl FnOnce(&mut dyn Runtime)) {
         if let Some(runtime) = self.runtime() {
             change(&mut **runtime);
@@ -211,12 +214,13 @@ impl Supervisor {
         }
     }
 
-    fn tell(&mut self, world: &mut World, guest: usize, topic: Topic, text: &str) {
+    fn log_guest_event(&mut self, world: &mut World, guest: usize, topic: Topic, text: &str) {
         let text = format!("{} {text}", self.guests[guest].program.name);
         self.observer.story.add(world, world.now(), guest, topic, text);
     }
 
-    /// Adds the log lines that are still in transit to the story. Discards all other messages, so the run must end.
+    /// Adds any log lines that are still in transit to the failure summary. All other messages are discarded, so the
+    /// run must end afterwards.
     fn flush_logs(&mut self, world: &mut World) {
         let scheduled = std::mem::take(&mut self.steps).into_values();
         for step in scheduled.chain(self.mailbox.take().into_iter().map(Step::Message)) {
@@ -226,7 +230,7 @@ impl Supervisor {
         }
     }
 
-    /// Runs the guests' tasks, and sends their messages on their way.
+    /// Runs the guests' tasks, and schedules the delivery of their messages.
     fn run(&mut self, world: &mut World) -> CheckOutcome {
         let now = world.now();
         if self.runs_at.take_if(|at| *at <= now).is_none() {
@@ -245,7 +249,8 @@ impl Supervisor {
                 return Err(self.explain(Violation::new("guest/spins", text), Some(guest), None));
             }
             Err(panic) => {
-                // Destructors of guests may panic too, which would abort the process during unwinding.
+                // Leak the runtime, because dropping it runs the guests' destructors. A second panic during unwinding
+                // would abort the process.
                 let runtime = self.started.as_mut().and_then(|started| started.runtime.take());
                 std::mem::forget(runtime);
                 self.flush_logs(world);
@@ -282,7 +287,7 @@ impl Supervisor {
             Step::Fault(fault) => match &fault.target {
                 Target::Guest(name) => {
                     let guest = self.guests.iter().position(|member| member.program.name == *name);
-                    guest.into_iter().for_each(|guest| self.strike(world, guest, &fault));
+                    guest.into_iter().for_each(|guest| self.inject_fault(world, guest, &fault));
                 }
                 Target::Holder | Target::Reader => self.armed.push(fault),
             },
@@ -310,21 +315,24 @@ impl Supervisor {
             Message::Exit { process: Process { guest, generation }, error } => {
                 if self.guests[guest].is_running && self.guests[guest].generation == generation {
                     let text = error.as_ref().map_or_else(|| "exits".to_owned(), |error| format!("fails: {error}"));
-                    self.tell(world, guest, Topic::Process, &text);
+                    self.log_guest_event(world, guest, Topic::Process, &text);
                     self.kill(world, guest, error.map(|_| RESTART_DELAY));
                 }
             }
-            Message::Log { guest, text } => self.tell(world, guest, Topic::Process, &format!("logs: {text}")),
+            Message::Log { guest, text } => {
+                self.log_guest_event(world, guest, Topic::Process, &format!("logs: {text}"));
+            }
         }
     }
 
-    /// Hands a response to its guest. An armed fault hits the guest first, so a paused guest acts on an old response.
+    /// Delivers a response to its guest. If a fault is waiting for this response, the fault is injected first. A paused
+    /// guest then acts on an outdated response when it resumes.
     fn deliver(&mut self, world: &mut World, Delivery { id, guest, mut result, kind }: Delivery) {
         if !self.mailbox.is_pending(id) {
             return;
         }
         if let ResponseKind::Read(Some((key, value))) = &kind {
-            self.tell(world, guest, Topic::Read(key.clone()), &format!("reads {} = {value}", quote(key)));
+            self.log_guest_event(world, guest, Topic::Read(key.clone()), &format!("reads {} = {value}", quote(key)));
         }
         let is_hit = |fault: &GuestFault| match fault.target {
             Target::Holder => self.observer.is_holder(guest),
@@ -333,7 +341,7 @@ impl Supervisor {
         };
         if let Some(place) = self.armed.iter().position(is_hit).filter(|_| self.running_since(guest).is_some()) {
             let fault = self.armed.remove(place);
-            self.strike(world, guest, &fault);
+            self.inject_fault(world, guest, &fault);
         }
         if let ResponseKind::Applied(request) = &kind
             && std::mem::take(&mut self.guests[guest].drops_next_reply)
@@ -352,7 +360,7 @@ impl Supervisor {
         self.mailbox.complete(id, result);
     }
 
-    fn strike(&mut self, world: &mut World, guest: usize, fault: &GuestFault) {
+    fn inject_fault(&mut self, world: &mut World, guest: usize, fault: &GuestFault) {
         let (ms, duration) = (fault.ms, Duration::from_millis(fault.ms));
         let (member, until) = (&mut self.guests[guest], world.now() + duration);
         if !member.is_running {
@@ -412,24 +420,24 @@ impl Supervisor {
         self.control(world, |runtime| runtime.start(process, &program, host));
     }
 
-    /// Ends the guest's pause, cut and downtime, as far as they end by `deadline`.
+    /// Ends the guest's pause, network cut and downtime, if they expire by `deadline`.
     fn recover(&mut self, world: &mut World, guest: usize, deadline: Instant) {
         let is_over = |until: &mut Instant| *until <= deadline;
         if self.guests[guest].paused_until.take_if(is_over).is_some() {
             self.guests[guest].running_since = world.now();
-            self.tell(world, guest, Topic::Process, "resumes");
+            self.log_guest_event(world, guest, Topic::Process, "resumes");
             self.control(world, |runtime| runtime.set_paused(guest, false));
         }
         if self.guests[guest].cut_until.take_if(is_over).is_some() {
-            self.tell(world, guest, Topic::Process, "is reconnected");
+            self.log_guest_event(world, guest, Topic::Process, "is reconnected");
             self.control(world, |runtime| runtime.set_cut_off(guest, false));
         }
-        // A step that is still blocked returns to the list.
+        // A step that is still blocked will be held back again.
         for step in std::mem::take(&mut self.guests[guest].held_back) {
             self.schedule(world, world.now(), step);
         }
         if self.guests[guest].starts_at.take_if(is_over).is_some() {
-            self.tell(world, guest, Topic::Process, "restarts");
+            self.log_guest_event(world, guest, Topic::Process, "restarts");
             self.start(world, guest);
         }
     }
@@ -473,7 +481,7 @@ impl Workload for Supervisor {
     }
 
     fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
-        // An error from this function would blame this call, which need not be the cause.
+        // Defer the failure, because an error returned here would blame this call, which may not be the cause.
         if let Err(violation) = self.observer.follow(world) {
             self.schedule(world, world.now(), Step::Fail(violation));
         }
@@ -500,7 +508,7 @@ impl Workload for Supervisor {
         Ok(())
     }
 
-    /// The guests' sessions expire, and their lock delays end.
+    /// Allows time for the guests' sessions to expire and their lock delays to end.
     fn time_to_finish(&self, _: &World) -> Duration {
         self.observer.longest_session * 11 / 10 + Duration::from_secs(8)
     }

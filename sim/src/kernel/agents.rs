@@ -1,4 +1,4 @@
-//! Agents: their inputs, steps and outputs.
+//! Drives the simulated agents: delivers their inputs, runs their steps, and performs their outputs.
 
 use std::net::SocketAddr;
 
@@ -11,10 +11,10 @@ use lictor_core::rpc::{Body, Envelope, SentCall};
 use lictor_core::time::Instant;
 use lictor_core::wire::{self, Frame, HEADER_BYTES, Malformed};
 
-use super::abroad::datacenter_at;
 use super::aims::Moment;
 use super::fault::IMPOSTOR;
 use super::host::{Host, host_at, host_named};
+use super::remote::datacenter_at;
 use super::trace::Mark;
 use super::workload::CheckRunEvent;
 use super::{Answer, CheckOutcome, Event, Packet, World};
@@ -22,17 +22,28 @@ use crate::event_log;
 use crate::event_log::name;
 use crate::{require, violation};
 
-/// Duration of the faults from which on agents may be cut off for minutes, in milliseconds.
+/// The threshold at which a fault phase counts as long, in milliseconds. In a long fault phase, agents can be cut off
+/// for minutes.
 const LONG_MS: u64 = 300_000;
 
-/// Most steps without an input that an agent takes while no time passes.
-const MOST_IDLE_STEPS: u32 = 100_000;
+/// The limit for detecting a busy loop. An agent may take at most this many steps at one instant without receiving
+/// input.
+const MAX_IDLE_STEPS: u32 = 100_000;
 
 impl World {
-    /// Adds an input to an agent's inbox. The agent processes it after a short delay, or when its host resumes.
+    /// Adds an input to an agent's inbox. The agent processes the input after a short delay, or when its paused host
+    /// resumes.
     pub(crate) fn feed(&mut self, host: usize, input: Input) {
         self.hosts[host].inbox.push(input);
         self.schedule_run(host);
+    }
+
+    /// Returns whether a woken query may still be waiting in an agent's queue of expensive reads. This can happen if
+    /// the plan sends short reads through that queue too. The wake-up checkers wait until the queue is empty.
+    pub(crate) fn has_queued_reads(&self, host: usize) -> bool {
+        let has_task = || self.hosts[host].inbox.iter().any(|input| matches!(input, Input::ReadDone(_)));
+        let has_more = || self.agent(host).is_some_and(|agent| agent.poll_timeout() == Some(Instant::ZERO));
+        self.plan.limits.as_ref().is_some_and(|limits| limits.offload_rows.is_some()) && (has_task() || has_more())
     }
 
     pub(super) fn schedule_run(&mut self, host: usize) {
@@ -101,7 +112,8 @@ impl World {
         }
     }
 
-    /// Feeds the agent its inbox, sometimes only a part of it, and carries out its outputs.
+    /// Runs one step of an agent: feeds it the inputs from its inbox, and then performs its outputs. Sometimes only
+    /// part of the inbox is fed.
     fn run_agent(&mut self, host: usize) -> CheckOutcome {
         self.focus(host);
         self.note(Mark::Step, host as u64);
@@ -130,7 +142,7 @@ impl World {
             let (at, count) = target.idle_steps;
             target.idle_steps = (self.now, if at == self.now { count + 1 } else { 1 });
             require!(
-                count < MOST_IDLE_STEPS,
+                count < MAX_IDLE_STEPS,
                 "agent/no-busy-loop",
                 [Host(host)],
                 "{} is in a busy loop: it keeps requesting an immediate timeout",
@@ -138,10 +150,10 @@ impl World {
             );
             agent.handle_input(local, Input::Timeout);
         }
-        // With any input, an agent also does what is due.
+        // Any input also makes the agent handle its due timeouts.
         inputs.drain(..).for_each(|input| agent.handle_input(local, input));
         if !rest {
-            // Its memory serves the next step.
+            // Reuse the allocation for the next step.
             target.inbox = inputs;
         }
         // The first output closes the batch. The checkers run before any output takes effect.
@@ -150,7 +162,7 @@ impl World {
         while let Some(next) = output {
             self.carry_out(host, next)?;
             output = self.hosts[host].agent.as_mut().and_then(lictor_core::agent::Agent::poll_output);
-            // The effects of one batch may have led to another.
+            // Performing the outputs of one batch may have started another batch.
             if output.is_some() {
                 self.observe(host)?;
             }
@@ -178,7 +190,7 @@ impl World {
         self.each_checker(|checker, world| checker.handle_call(world, id, &call))
     }
 
-    /// Records what an agent is after a step, and runs the checkers on it.
+    /// Records an agent's state after a step, and runs the checkers on it.
     fn observe(&mut self, host: usize) -> CheckOutcome {
         self.log_step(host);
         self.follow_leadership(host);
@@ -204,14 +216,14 @@ impl World {
         }
         match output {
             Output::Reply { id, reply } => {
-                if let Some(answer) = self.answer_guest(id, Answer::Reply(reply)) {
+                if let Some(answer) = self.answer_remote_call(id, Answer::Reply(reply)) {
                     self.end_call(id, answer);
                 }
             }
             Output::Message { to, envelope } if datacenter_at(to).is_some() => {
-                self.send_message_abroad(host, to, &envelope);
+                self.send_remote_message(host, to, &envelope);
             }
-            Output::MessageAbroad { to, envelope, .. } => self.send_message_abroad(host, to, &envelope),
+            Output::MessageAbroad { to, envelope, .. } => self.send_remote_message(host, to, &envelope),
             Output::Wan(transmit) => self.send_wan(host, transmit),
             Output::Message { to, envelope } => self.send(host, to, &envelope)?,
             Output::Persist(write) => self.write(host, write),
@@ -219,6 +231,12 @@ impl World {
             Output::Reserve { file, size } => self.reserve(host, file, size),
             Output::Publish(view) => self.hosts[host].view = Some(view),
             Output::Discard(store) => drop(store),
+            // The agent handles other inputs before its next step delivers the outcome.
+            Output::Background(task) => {
+                if let Some(outcome) = task.run() {
+                    self.feed(host, Input::ReadDone(outcome));
+                }
+            }
             Output::Datagram { to, bytes } => {
                 self.send_packet(host, to, Packet { is_stream: false, is_wan: false, bytes });
             }
@@ -233,14 +251,14 @@ impl World {
             Output::Resolve { name } => {
                 let named = host_named(&name).and_then(|host| self.hosts.get(host));
                 let here = named.map(|host| host.address().ip());
-                let addresses = here.or_else(|| self.resolve_abroad(&name)).into_iter().collect();
+                let addresses = here.or_else(|| self.resolve_remote(&name)).into_iter().collect();
                 self.feed(host, Input::Resolved { name, addresses });
             }
             Output::Discover { command } => {
                 let output = Err("cannot run on a simulated host".to_owned());
                 self.feed(host, Input::Discovered { command, output });
             }
-            // Connections between simulated hosts are not authenticated: what a stranger could send is a fault of its own.
+            // Connections between simulated hosts are not authenticated. The `Stranger` fault covers forged messages.
             Output::Authenticate(_) => {}
             Output::RunCheck(run) => self.handle_check_run(host, CheckRunEvent::Started(&run))?,
             Output::CancelCheck(run) => self.handle_check_run(host, CheckRunEvent::Cancelled(run))?,
@@ -270,7 +288,7 @@ impl World {
             })?;
         let frame = wire::encode_frame(envelope);
         let Some(to) = there else {
-            // Nobody uses this address any more.
+            // No host has this address any more.
             self.log_message(from, Err(to), &envelope.body, [None; 2]);
             self.note(Mark::LostMessage, from as u64);
             self.stats.messages += 1;
@@ -295,7 +313,9 @@ impl World {
         self.trace.word(u64::from(checksum(&frame)) << 32 | frame.len() as u64);
         self.stats.messages += 1;
         self.hosts[from].work.messages += 1;
-        // Mostly the connection is refused. Otherwise an old connection takes the bytes.
+        self.hosts[from].traffic.count(&frame);
+        // If the destination agent is down, the connection is usually refused. In the remaining cases, an old
+        // connection still accepts the bytes.
         if let Some(call) = envelope.body.unrepeatable_call().filter(|_| self.hosts[to].agent.is_none())
             && !self.fault_rng.one_in(4)
         {
@@ -322,7 +342,8 @@ impl World {
         Ok(())
     }
 
-    /// Tells an agent after a round trip that it has no connection to a host, and which call it has therefore not sent.
+    /// Notifies an agent that its connection to `peer` is closed. The notification arrives after one round trip.
+    /// `unsent` is the call that the closed connection prevented the agent from sending.
     pub(super) fn report_disconnection(&mut self, host: usize, peer: usize, unsent: Option<SentCall>) {
         if self.hosts[host].agent.is_some() && self.net.is_open(peer, host) {
             let (generation, to, after) =
@@ -345,11 +366,12 @@ impl World {
         }
         self.note(Mark::Delivery, (from * 8 + to) as u64);
         self.trace.word(u64::from(checksum(frame)));
+        self.hosts[to].traffic.count(frame);
         let input = match decode(frame, self.hosts[to].config.protocol) {
             Ok(Frame::Envelope(envelope)) => Input::Message(envelope),
             Ok(Frame::Gossip(bytes)) => Input::Stream { from: self.hosts[from].address(), bytes },
             Err(reason) => {
-                // The network of a directed test damages nothing.
+                // In a directed test, the network never corrupts frames.
                 let is_explained = self.directed.is_none() || matches!(reason, Malformed::Version(_));
                 assert!(is_explained, "{} sent a frame that cannot be decoded: {reason:?}", name(from));
                 Input::InvalidFrame { from: Some(self.hosts[from].address()), reason }
@@ -370,7 +392,7 @@ impl World {
             Notice::Snapshot(SnapshotEvent::Sending { .. }) => self.stats.snapshots.begun += 1,
             Notice::Snapshot(SnapshotEvent::Installed { .. }) => self.stats.snapshots.installed += 1,
             Notice::Snapshot(SnapshotEvent::NoRoom) => self.stats.snapshots.no_room += 1,
-            // Damaged messages do not get this far, and all servers have the same version.
+            // Corrupted messages are dropped earlier and all servers run the same version, so a rejection is a bug.
             Notice::Snapshot(SnapshotEvent::Refused { from, reason }) => {
                 return Err(violation!(
                     "agent/snapshot-accepted",
@@ -379,8 +401,9 @@ impl World {
                     name(host)
                 ));
             }
-            // An agent that moves keeps its name, and a new one has another name. So only an impostor shares one; and whoever was cut off for
-            // minutes may bring news of where an agent was before.
+            // Only an impostor should cause a conflict, because an agent that moves keeps its name and a new agent gets
+            // a new name. The exception is an agent that was cut off for minutes. Such an agent may gossip another
+            // agent's old address.
             Notice::Pool(
                 conflict @ (PoolEvent::Conflict { known: at, claimed, .. } | PoolEvent::IdConflict { at, claimed, .. }),
             ) if ![at, claimed].contains(&&SocketAddr::from(IMPOSTOR))
@@ -397,7 +420,7 @@ impl World {
                     event_log::name(host)
                 ));
             }
-            // All servers have the same version, and none lets such rules into the log.
+            // All servers run the same version, and none of them admits unparsable rules to the log.
             Notice::UselessToken { name: token, reason, .. } => {
                 return Err(violation!(
                     "agent/rules-readable",
@@ -440,12 +463,12 @@ impl World {
     }
 }
 
-/// Returns the checksum of a frame's body from its header.
+/// Returns the body checksum that is stored in a frame's header.
 fn checksum(frame: &[u8]) -> u32 {
     u32::from_le_bytes([frame[12], frame[13], frame[14], frame[15]])
 }
 
-/// Decodes a frame with a message.
+/// Decodes a frame, and returns its message if it contains one.
 pub(super) fn decode_message(frame: &Bytes) -> Option<Envelope> {
     match decode(frame, Protocol::NEWEST) {
         Ok(Frame::Envelope(envelope)) => Some(envelope),
@@ -453,7 +476,8 @@ pub(super) fn decode_message(frame: &Bytes) -> Option<Envelope> {
     }
 }
 
-/// Decodes a frame as the reader of a stream does, in a build that knows this version of the protocol.
+/// Decodes a frame as an agent would when reading from a stream. `knows` is the newest protocol version that the agent
+/// supports.
 fn decode(frame: &Bytes, knows: Protocol) -> Result<Frame, Malformed> {
     let (header, body) = frame.split_first_chunk::<HEADER_BYTES>().ok_or(Malformed::Magic)?;
     let version = u16::from_le_bytes([header[4], header[5]]);

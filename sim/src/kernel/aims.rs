@@ -1,4 +1,4 @@
-//! Faults that wait until an agent does a particular thing, such as winning an election.
+//! Faults that wait until an agent performs a particular action, such as winning an election.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,28 +12,28 @@ use super::World;
 use super::fault::Fault;
 use crate::event_log::name;
 
-/// Something that an agent does.
+/// An agent action that can trigger a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Moment {
-    /// It asks for votes.
+    /// The agent requests votes.
     Campaigns,
-    /// It has become the leader.
+    /// The agent has become the leader.
     Leads,
-    /// It hands a write to its disk.
+    /// The agent submits a log write to its disk.
     Writes,
-    /// It has answered a client that something was done.
+    /// The agent has acknowledged a client's write.
     Confirms,
-    /// It hands something to its disk beside the log, such as a snapshot or a keyring.
+    /// The agent writes a file other than the log, such as a snapshot or a keyring.
     WritesFile,
-    /// It begins to send a snapshot.
+    /// The agent starts sending a snapshot.
     SendsSnapshot,
-    /// It has installed a snapshot.
+    /// The agent has installed a snapshot.
     InstalledSnapshot,
 }
 
 impl Moment {
-    /// Says what the agent does.
+    /// Describes the action for the event log.
     const fn describe(self) -> &'static str {
         match self {
             Self::Campaigns => "requests votes",
@@ -46,7 +46,7 @@ impl Moment {
         }
     }
 
-    /// Returns the moment that an output shows, if it is one.
+    /// Returns the action that an output represents, if any.
     pub(crate) fn of(output: &Output) -> Option<Self> {
         Some(match output {
             Output::Persist(_) => Self::Writes,
@@ -61,12 +61,12 @@ impl Moment {
     }
 }
 
-/// A fault that waits for a moment.
+/// A fault that is waiting for its trigger.
 pub(crate) struct Aim {
     pub(crate) moment: Moment,
-    /// Delay between the moment and the fault.
+    /// Delay between the trigger and the fault.
     pub(crate) after: Duration,
-    /// Builds the fault for the host whose agent has reached the moment.
+    /// Builds the fault. The argument is the host whose agent fired the trigger.
     pub(crate) blow_on: Box<dyn FnOnce(usize) -> Arc<dyn Fault> + Send>,
 }
 
@@ -77,7 +77,7 @@ impl fmt::Debug for Aim {
 }
 
 impl World {
-    /// Schedules the faults that wait for this moment.
+    /// Schedules the faults that `moment` triggers.
     pub(super) fn strike_at(&mut self, host: usize, moment: Moment) {
         while let Some(place) = self.aims.iter().position(|aimed| aimed.moment == moment) {
             let aimed = self.aims.swap_remove(place);

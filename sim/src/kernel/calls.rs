@@ -1,5 +1,5 @@
-//! Calls of clients to agents. A call ends with a reply, with the client's timeout, or with the connection. Whoever sent
-//! it learns of its end once the current event is over.
+//! Client calls to agents. A call ends with a reply, a client timeout or a broken connection. The caller is notified
+//! after the current event has been processed.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,14 +13,14 @@ use lictor_core::protocol::Protocol;
 use lictor_core::time::{Duration, Instant};
 use lictor_core::wire;
 
-use super::abroad::{Destination, Parcel, datacenter_name};
 use super::history::{self, Op, OpId, Outcome};
+use super::remote::{Destination, Parcel, datacenter_name};
 use super::trace::Mark;
 use super::{CheckOutcome, Event, World, log_event};
 use crate::event_log::{Ending, Kind, Level, Part, name, request, text};
 use crate::violation::{Subject, Violation};
 
-/// A call to be sent.
+/// A builder for a call.
 #[derive(Clone, Debug)]
 pub struct Ask {
     call: Call,
@@ -28,23 +28,23 @@ pub struct Ask {
     timeout: Option<Duration>,
     hangs_up: bool,
     is_operation: bool,
-    /// Whether it has a token of its own, or none on purpose.
+    /// Whether the caller chose the token explicitly. This is also true if the caller chose to send no token.
     has_token: bool,
     is_hostile: bool,
-    /// Whether it may go through an agent of another datacenter.
-    may_go_abroad: bool,
+    /// Whether the call may be routed through an agent in another datacenter.
+    may_go_remote: bool,
     /// The call that the agent receives instead of `call`.
     served: Option<Box<Call>>,
 }
 
 impl Ask {
-    /// Returns a call without a timeout. If there is access control, it has the management token.
+    /// Creates a call without a timeout. If access control is enabled, the call uses the management token.
     #[must_use]
     pub fn new(request: impl Into<Request>) -> Self {
         Self::of(Call::new(request.into()))
     }
 
-    /// Returns the same for a call that may name another datacenter.
+    /// Creates an `Ask` with default options from a `Call`, which may target another datacenter.
     pub(crate) fn of(call: Call) -> Self {
         Self {
             call,
@@ -54,47 +54,49 @@ impl Ask {
             is_operation: false,
             has_token: false,
             is_hostile: false,
-            may_go_abroad: false,
+            may_go_remote: false,
             served: None,
         }
     }
 
-    /// Returns an operation on keys, whose linearizability is checked. A put must write the value of
+    /// Creates a key-value operation that is checked for linearizability. A put must write the value from
     /// [`World::next_value`].
     #[must_use]
     pub fn operation(request: Kv) -> Self {
         let is_stale = history::read_options(&request).is_some_and(|read| read.consistency == Consistency::Stale);
-        Self { is_operation: true, may_go_abroad: !is_stale, ..Self::new(request) }
+        Self { is_operation: true, may_go_remote: !is_stale, ..Self::new(request) }
     }
 
-    /// Returns a call of a directed test, which keeps its token. The checkers of queries skip it if it `is_unpredictable`.
+    /// Creates a call for a directed test. The call's token is left unchanged. If `is_unpredictable` is set, the query
+    /// checkers skip the call.
     pub(crate) fn directed(call: Call, is_operation: bool, is_unpredictable: bool) -> Self {
         Self { has_token: true, is_operation, is_hostile: is_unpredictable, ..Self::of(call) }
     }
 
-    /// Marks a call of the hostile client, which the checker of access control judges.
-    pub(crate) fn hostile(self, may_go_abroad: bool) -> Self {
-        Self { is_hostile: true, may_go_abroad, ..self }
+    /// Marks the call as coming from the hostile client, so that the access control checker verifies it.
+    pub(crate) fn hostile(self, may_go_remote: bool) -> Self {
+        Self { is_hostile: true, may_go_remote, ..self }
     }
 
-    /// Returns the call as it is sent to an agent with this configuration.
+    /// Returns the call in the form in which it is sent. `config` is the configuration of the receiving agent.
     pub(crate) fn call_at(&self, config: &Config) -> Call {
         let token = if self.has_token { &self.call.token } else { &config.acl.master_token };
         Call { token: token.clone(), ..self.call.clone() }
     }
 
-    /// Gives the agent another call, such as the result of the HTTP translation. Checkers still see the intended one.
+    /// Replaces the call that the agent receives, for example with the result of the HTTP translation. Checkers still
+    /// see the original call.
     pub(crate) fn served_as(self, call: Call) -> Self {
         Self { served: Some(Box::new(call)), ..self }
     }
 
-    /// Sets the number of the client, for messages.
+    /// Sets the client number shown in messages.
     #[must_use]
     pub fn by(self, client: usize) -> Self {
         Self { client, ..self }
     }
 
-    /// Sets the token, or has the call go without one.
+    /// Sets the token. With `None`, the call is sent without a token.
     #[must_use]
     pub fn with_token(mut self, token: Option<String>) -> Self {
         self.call.token = token;
@@ -107,56 +109,58 @@ impl Ask {
         Self { timeout: Some(timeout), ..self }
     }
 
-    /// Has the client leave without a sign when its timeout runs out: the agent goes on with the call.
+    /// Sets whether the client times out without notifying the agent. If `silently` is `true`, the agent continues to
+    /// process the call after the timeout.
     #[must_use]
     pub fn leaves_silently_if(self, silently: bool) -> Self {
         Self { hangs_up: !silently, ..self }
     }
 }
 
-/// Sender of a call.
+/// The sender of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Caller {
-    /// Workload with this number.
+    /// The workload with this index.
     Workload(usize),
     /// The kernel, which checks that a server accepts a write.
     Probe,
-    /// Nobody waits for the reply.
+    /// The simulator itself. No workload waits for the reply.
     Nobody,
 }
 
-/// Call that has not ended for its client, or that has just ended.
+/// A call that is still awaiting its reply or has just ended.
 #[derive(Clone, Debug)]
 pub struct OpenCall {
     caller: Caller,
     /// Number of the client within its workload.
     pub client: usize,
-    /// Host that was asked.
+    /// The host that the call was sent to.
     pub host: usize,
-    /// Run of the host's agent.
+    /// The process generation of the host's agent.
     pub generation: u64,
-    /// The call.
+    /// The request and its options.
     pub call: Call,
-    /// When it began.
+    /// The time at which the call started.
     pub invoked: Instant,
-    /// Highest index that any client had received when it began.
+    /// The highest index that any client had received before the call started.
     pub floor: Index,
-    /// Whether the agent has received it. A view may have answered it before.
+    /// Whether the agent has received the call. If the host's published view answers the call, the agent never receives
+    /// it.
     pub is_fed: bool,
-    /// Operation of the history, if it is one.
+    /// The call's ID in the key-value history, if it is recorded there.
     pub(crate) op: Option<OpId>,
     hangs_up: bool,
-    /// Number of the datacenter whose agent was asked, if it is another one.
-    pub(crate) abroad: Option<usize>,
-    /// Whether the hostile client has sent it. `client` is then the number of the attempt. In a directed test: whether
-    /// the model cannot predict the response.
+    /// The number of the remote datacenter, if the call was routed through one.
+    pub(crate) remote: Option<usize>,
+    /// Whether the hostile client sent the call. If so, `client` holds the attempt number. In a directed test, the flag
+    /// instead means that the model cannot predict the response.
     pub(crate) is_hostile: bool,
-    /// The call that the agent receives, if it is not `call`.
+    /// The call that the agent receives, if it differs from `call`.
     served: Option<Box<Call>>,
 }
 
 impl OpenCall {
-    /// Returns the first index whose state a read may show: for a stale read, any.
+    /// Returns the oldest index that a read is allowed to reflect. For a stale read, this is 0.
     #[must_use]
     pub fn low(&self) -> Index {
         let is_stale = self.call.request.read_options().is_some_and(|read| read.consistency == Consistency::Stale);
@@ -167,16 +171,16 @@ impl OpenCall {
 /// How a call ended for its client.
 #[derive(Clone, Debug)]
 pub enum Answer {
-    /// With a reply of the agent.
+    /// The agent replied.
     Reply(Reply),
-    /// With the client's timeout.
+    /// The client's timeout expired.
     TimedOut,
-    /// With its connection.
+    /// The connection was closed.
     Disconnected,
 }
 
 impl Answer {
-    /// Returns what the client knows then.
+    /// Converts the answer into an outcome, which says what the client knows about the call's effect.
     #[must_use]
     pub fn outcome(self) -> Outcome {
         match self {
@@ -188,12 +192,12 @@ impl Answer {
     }
 }
 
-/// All calls.
+/// The table of open and recently ended calls.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     next: u64,
     open: BTreeMap<CallId, OpenCall>,
-    /// Ended calls whose senders do not know yet.
+    /// Calls that have ended but whose senders have not been notified yet.
     ended: VecDeque<(CallId, OpenCall, Answer)>,
 }
 
@@ -207,18 +211,19 @@ impl Calls {
 }
 
 impl World {
-    /// Sends a call of the workload that runs. Returns `None` if the host is down, so that the connection is refused.
+    /// Sends a call on behalf of the current workload. Returns `None` if the host is down and the connection is
+    /// refused.
     pub fn ask(&mut self, host: usize, ask: Ask) -> Option<CallId> {
         let caller = self.running.map_or(Caller::Nobody, Caller::Workload);
         self.ask_by(caller, host, ask)
     }
 
-    /// Sends a put by which the kernel probes a server.
+    /// Sends a put on behalf of the kernel, to check that a server accepts writes.
     pub(super) fn probe(&mut self, host: usize, put: Kv, timeout: Duration) {
         self.ask_by(Caller::Probe, host, Ask::operation(put).by(host).within(timeout));
     }
 
-    /// Sends a call of the agent's owner, who needs no token and does not wait for the reply.
+    /// Sends a request on behalf of the agent's driver. The request needs no token, and nothing waits for the reply.
     pub(super) fn tell(&mut self, host: usize, request: impl Into<Request>) {
         self.ask_by(Caller::Nobody, host, Ask::new(request).with_token(None));
     }
@@ -229,7 +234,7 @@ impl World {
             return None;
         }
         self.focus(host);
-        let Ask { mut call, client, timeout, hangs_up, is_operation, has_token, is_hostile, may_go_abroad, served } =
+        let Ask { mut call, client, timeout, hangs_up, is_operation, has_token, is_hostile, may_go_remote, served } =
             ask;
         if !has_token {
             call.token.clone_from(&self.hosts[host].config.acl.master_token);
@@ -238,7 +243,7 @@ impl World {
         let (id, floor) = (CallId(self.calls.next), self.record.reads.highest());
         self.note(Mark::Call, id.0);
         self.trace.bytes(&wire::encode(&call.request));
-        // The kinds of requests that agents answer themselves count as reached by this.
+        // This also hits the coverage marks of the request types that agents answer locally.
         self.trace.word(Protocol::needed_by(&call.request).0.into());
         let generation = self.hosts[host].generation;
         let op = is_operation.then(|| {
@@ -263,18 +268,18 @@ impl World {
             is_fed,
             op,
             hangs_up,
-            abroad: None,
+            remote: None,
             is_hostile,
             served,
         };
         log_event!(self, Kind::Call { id }, "{} (call {id})", self.describe_call(&open));
-        let may_go_abroad = may_go_abroad && matches!(caller, Caller::Workload(_));
-        let abroad = if may_go_abroad { self.maybe_ask_abroad(id, &open) } else { None };
-        self.calls.open.insert(id, OpenCall { abroad, ..open });
+        let may_go_remote = may_go_remote && matches!(caller, Caller::Workload(_));
+        let remote = if may_go_remote { self.maybe_route_remotely(id, &open) } else { None };
+        self.calls.open.insert(id, OpenCall { remote, ..open });
         if let Some(timeout) = timeout {
             self.after(timeout, Event::CallTimeout(id));
         }
-        if abroad.is_none() {
+        if remote.is_none() {
             self.serve(id);
         }
         Some(id)
@@ -283,7 +288,7 @@ impl World {
     /// Returns the name of a call's sender.
     fn describe_caller(&self, OpenCall { caller, client, .. }: &OpenCall) -> String {
         match caller {
-            // Every plan has the clients of the key-value store, and has them first.
+            // The key-value clients are the first workload in every plan.
             Caller::Workload(0) => format!("client {client}"),
             Caller::Workload(number) => {
                 let name = self.recorder.as_ref().and_then(|recorder| recorder.clients.get(&(*number, *client)));
@@ -294,10 +299,10 @@ impl World {
         }
     }
 
-    /// Says who asks whom for what.
+    /// Describes a call's sender, destination and request.
     fn describe_call(&self, open: &OpenCall) -> String {
-        let (who, OpenCall { host, call, abroad, .. }) = (self.describe_caller(open), open);
-        let through = abroad.map(|there| format!(", through {}", datacenter_name(there))).unwrap_or_default();
+        let (who, OpenCall { host, call, remote, .. }) = (self.describe_caller(open), open);
+        let through = remote.map(|there| format!(", through {}", datacenter_name(there))).unwrap_or_default();
         let token = match &call.token {
             token if *token == self.hosts[*host].config.acl.master_token => String::new(),
             Some(token) => format!(", with the token {token}"),
@@ -306,7 +311,7 @@ impl World {
         format!("{who} at {}{through}{token}: {}", name(*host), request::call(call))
     }
 
-    /// Adds the end of a call to the event log, with all that its client was told.
+    /// Logs the end of a call, including the client's full response.
     fn log_answer(&mut self, id: CallId, open: &OpenCall, answer: &Answer) {
         if !self.records(Level::Cluster) {
             return;
@@ -339,8 +344,8 @@ impl World {
         self.log(Kind::Answer { id, since: open.invoked, ending }, &format!("{call} -> {told}{index}, {took}"));
     }
 
-    /// Serves a call on its host. As in an agent's front end, the published view answers if it can. A paused host answers
-    /// nothing.
+    /// Serves a call on its host. As in the real HTTP server, the call is answered from the published view if possible.
+    /// A paused host queues the call until the host resumes.
     pub(super) fn serve(&mut self, id: CallId) {
         let Some(open) = self.calls.open.get(&id) else { return };
         let host = open.host;
@@ -367,7 +372,7 @@ impl World {
     pub(super) fn end_call(&mut self, id: CallId, answer: Answer) {
         self.note(Mark::Answer, id.0);
         match &answer {
-            // It never leaves its agent, and has no encoding.
+            // A snapshot image never leaves its agent, so it has no encoding.
             Answer::Reply(Ok(Response::Snapshot(image))) => self.trace.word(image.value.index.0),
             Answer::Reply(reply) => self.trace.bytes(&wire::encode(reply)),
             Answer::TimedOut | Answer::Disconnected => {}
@@ -377,7 +382,7 @@ impl World {
         }
     }
 
-    /// Tells all senders how their calls ended, after the checks.
+    /// Runs the checkers on each ended call, and then notifies its sender.
     pub(crate) fn deliver_answers(&mut self) -> CheckOutcome {
         while let Some((id, open, answer)) = self.calls.ended.pop_front() {
             self.focus(open.host);
@@ -414,13 +419,13 @@ impl World {
         self.end_call(id, Answer::TimedOut);
     }
 
-    /// Ends a call by the client's will, as if its connection broke.
+    /// Cancels a call from the client side, as if its connection had broken.
     pub fn cancel(&mut self, id: CallId) {
         self.hang_up(id);
         self.end_call(id, Answer::Disconnected);
     }
 
-    /// Ends a call by the client's will, who does not want to hear of it again.
+    /// Cancels a call from the client side without delivering an answer to the sender.
     pub fn forget(&mut self, id: CallId) {
         self.hang_up(id);
         if let Some(open) = self.calls.open.remove(&id) {
@@ -428,10 +433,10 @@ impl World {
         }
     }
 
-    /// Tells the agent that a client has left.
+    /// Notifies the agent that the client has disconnected.
     fn hang_up(&mut self, id: CallId) {
-        let Some(OpenCall { host, generation, abroad, .. }) = self.calls.open.get(&id) else { return };
-        if let Some(there) = *abroad {
+        let Some(OpenCall { host, generation, remote, .. }) = self.calls.open.get(&id) else { return };
+        if let Some(there) = *remote {
             return self.send_parcel(Destination::Datacenter(there), Parcel::Hangup { id });
         }
         let host = *host;
@@ -440,13 +445,13 @@ impl World {
         }
     }
 
-    /// Returns the number of calls so far.
+    /// Returns the number of calls sent so far.
     #[must_use]
     pub fn call_count(&self) -> u64 {
         self.calls.next
     }
 
-    /// Returns an open call.
+    /// Returns the open call with this ID, if there is one.
     #[must_use]
     pub fn open_call(&self, id: CallId) -> Option<&OpenCall> {
         self.calls.open.get(&id)
@@ -457,7 +462,7 @@ impl World {
         self.calls.open.iter().map(|(id, call)| (*id, call))
     }
 
-    /// Returns the value for the next operation, if it is a put: unique, and of at least this size.
+    /// Returns the value to use if the next operation is a put. The value is unique and has at least `size` bytes.
     #[must_use]
     pub fn next_value(&self, size: usize) -> bytes::Bytes {
         history::value_of(self.record.next_op(), size)
@@ -465,7 +470,7 @@ impl World {
 
     /// Breaks all connections to a host.
     pub(super) fn break_connections(&mut self, host: usize) {
-        self.break_guests(host);
+        self.break_remote_calls(host);
         let gone: Vec<CallId> = self.open_calls().filter(|(_, call)| call.host == host).map(|(id, _)| id).collect();
         gone.into_iter().for_each(|id| self.end_call(id, Answer::Disconnected));
     }
@@ -475,7 +480,8 @@ fn with_call(why: &str, id: CallId, open: &OpenCall, answer: &Answer) -> String 
     let OpenCall { client, host, invoked, call, floor, .. } = open;
     let token = call.token.as_ref().map(|token| format!(" with the token {token}")).unwrap_or_default();
     let text = format!(
-        "{why}\n    call {id} by client {client} at {}{token}, started at {invoked}, after index {floor}: {} -> {}",
+        "{why}\n    call {id} by client {client} on {}{token} (started at {invoked}, when clients had already seen \
+         index {floor}): {} -> {}",
         name(*host),
         request::call(call),
         describe_answer(answer)
@@ -487,7 +493,7 @@ fn with_call(why: &str, id: CallId, open: &OpenCall, answer: &Answer) -> String 
         .into()
 }
 
-/// Returns the key and the session that a request names.
+/// Returns the key and the session that a request refers to.
 fn subjects_of(request: &Request) -> Vec<Subject> {
     match request {
         Request::Kv(Kv::Put { key, mode: PutMode::Acquire(id) | PutMode::Release(id), .. }) => {

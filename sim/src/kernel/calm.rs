@@ -1,18 +1,20 @@
-//! Tracks when the world was last disturbed, so that checkers can demand more of a cluster in which nothing goes wrong.
+//! Tracks when the world was last disturbed, so that checkers can apply stricter rules to a fault-free (*calm*)
+//! cluster.
 
 use lictor_core::io::{Notice, PoolEvent, SnapshotEvent};
 use lictor_core::time::{Duration, Instant};
 
 use super::World;
 
-/// The disturbances of a world.
+/// A record of recent faults and other disturbances.
 #[derive(Debug, Default)]
 pub(super) struct Disturbances {
-    /// The time of the last one.
+    /// The time of the last disturbance.
     last: Instant,
     /// The number of scheduled changes, each of which ends a fault or an outage.
     pub(super) pending: usize,
-    /// The fault that began in a calm world, if no other has begun since, with the time of its beginning.
+    /// The name and start time of the current fault, if it is the only recent fault. The field is set when a fault
+    /// begins in a fault-free cluster, and is cleared when another fault begins.
     sole_fault: Option<(&'static str, Instant)>,
 }
 
@@ -22,7 +24,8 @@ impl World {
         self.disturbances.last = self.now;
     }
 
-    /// Records a notice that shows a change of leader or of members, or a server that is far behind.
+    /// Records a disturbance if the notice indicates a leader change, a membership change, or a server that is far
+    /// behind.
     pub(super) fn disturb_by(&mut self, notice: &Notice) {
         match notice {
             Notice::Pool(PoolEvent::Refuted)
@@ -32,14 +35,15 @@ impl World {
         }
     }
 
-    /// Records the beginning of a fault. `None` is the end of all faults.
+    /// Records the start of a fault. `None` means that all faults have ended.
     pub(super) fn disturb_by_fault(&mut self, name: Option<&'static str>) {
         let is_sole = self.is_calm_since(self.now);
         self.disturbances.sole_fault = name.filter(|_| is_sole).map(|name| (name, self.now));
         self.disturb();
     }
 
-    /// Returns when a fault began, if it is in progress and nothing else has gone wrong since shortly before.
+    /// Returns the start time of the named fault, if it is the only active fault. Returns `None` if another fault
+    /// occurred shortly before that time or at any time since.
     pub(crate) fn sole_fault(&self, name: &str) -> Option<Instant> {
         let (sole, since) = self.disturbances.sole_fault?;
         (sole == name && self.disturbances.pending > 0).then_some(since)
@@ -51,7 +55,8 @@ impl World {
         self.disturbances.pending == 0 && !has_disk_faults && self.is_steady_since(since)
     }
 
-    /// Returns whether the cluster has had one leader, all its agents and a sound network from shortly before `since` until now.
+    /// Returns whether the cluster has been steady throughout a period. The period starts shortly before `since` and
+    /// ends now. A steady cluster has a stable leader, running agents and a healthy network.
     pub(crate) fn is_steady_since(&self, since: Instant) -> bool {
         let settled = self.election_time() * 2 + Duration::from_secs(1);
         let is_old = |at: Instant| at + settled <= since;

@@ -10,82 +10,84 @@ use lictor_core::time::Duration;
 use super::workload::CheckRunEvent;
 use super::{Answer, OpenCall, World};
 
-/// Result of a check: nothing, or a sentence about the violation.
+/// The result of a check: `Ok`, or a description of the violation.
 pub type CheckOutcome = Result<(), String>;
 
-/// Watches a run from outside. A checker is absent from the world while one of its functions runs.
+/// An observer that verifies properties of a run from outside the engine. While a checker's method runs, the checker is
+/// temporarily removed from the `World`.
 pub trait Checker: fmt::Debug + Send {
-    /// Returns the checker's name for reports: that of its type.
+    /// Returns the checker's name for reports. The default is the name of its type.
     fn name(&self) -> &'static str {
         std::any::type_name::<Self>().rsplit("::").next().unwrap_or_default()
     }
 
-    /// Looks at an agent after its start.
+    /// Inspects an agent after it has started.
     ///
     /// # Errors
-    /// All functions return an error with a sentence if they find a violation.
+    /// Like all checker methods, returns a description of the violation if it finds one.
     fn handle_start(&mut self, _world: &mut World, _host: usize) -> CheckOutcome {
         Ok(())
     }
 
-    /// Looks at an agent after a step, before anything that it decided takes effect.
+    /// Inspects an agent after a step, before any of its outputs take effect.
     fn handle_step(&mut self, _world: &mut World, _host: usize) -> CheckOutcome {
         Ok(())
     }
 
-    /// Looks at an agent after what it decided was carried out.
+    /// Inspects an agent after its outputs have been performed.
     fn handle_outputs(&mut self, _world: &mut World, _host: usize) -> CheckOutcome {
         Ok(())
     }
 
-    /// Looks at a message that a server sends.
+    /// Inspects a message that a server sends.
     fn handle_message(&mut self, _world: &mut World, _server: usize, _envelope: &Envelope) -> CheckOutcome {
         Ok(())
     }
 
-    /// Looks at the start, the result or the cancellation of a run of a health check.
+    /// Inspects the start, result or cancellation of a health check run.
     fn handle_check_run(&mut self, _world: &mut World, _host: usize, _event: CheckRunEvent<'_>) -> CheckOutcome {
         Ok(())
     }
 
-    /// Looks at what an agent reports to its operator.
+    /// Inspects a notice that an agent reports to its operator.
     fn handle_notice(&mut self, _world: &mut World, _host: usize, _notice: &Notice) -> CheckOutcome {
         Ok(())
     }
 
-    /// Looks at a call that reaches an agent, because no view could answer it.
+    /// Inspects a call when it reaches an agent. Calls that the published view answers never reach the agent.
     fn handle_call(&mut self, _world: &mut World, _id: CallId, _call: &OpenCall) -> CheckOutcome {
         Ok(())
     }
 
-    /// Looks at the end of a call, before the client learns of it.
+    /// Inspects a call's outcome before the client receives it.
     fn handle_answer(&mut self, _world: &mut World, _id: CallId, _call: &OpenCall, _answer: &Answer) -> CheckOutcome {
         Ok(())
     }
 
-    /// Looks at the cluster again and again once all faults have ended.
+    /// Inspects the cluster periodically after all faults have ended.
     fn check_calm(&mut self, _world: &mut World) -> CheckOutcome {
         Ok(())
     }
 
-    /// Checks that the cluster has come to the state that it must reach in the end. It has
-    /// [a while](Self::time_to_converge) for that.
+    /// Checks that the cluster has reached its required final state. The check is retried until the [time
+    /// limit](Self::time_to_converge) expires.
     fn check_convergence(&mut self, _world: &mut World) -> CheckOutcome {
         Ok(())
     }
 
-    /// Returns the time after the last write by which [`check_convergence`](Self::check_convergence) must succeed.
+    /// Returns the time limit for [`check_convergence`](Self::check_convergence) to succeed, measured from the last
+    /// write.
     fn time_to_converge(&self, _world: &World) -> Duration {
         Duration::ZERO
     }
 
-    /// Checks after the end what must not have happened at all.
+    /// Runs the checks that need the complete run.
     fn check_end(&mut self, _world: &mut World) -> CheckOutcome {
         Ok(())
     }
 }
 
-/// Returns an error with a sentence unless the condition holds.
+/// Checks a condition. If the condition is false, returns from the enclosing function with a formatted error message.
 #[macro_export]
 macro_rules! ensure {
     ($holds:expr, $($sentence:tt)+) => {

@@ -1,34 +1,35 @@
-//! Clocks. The world has one, which only the simulation sees. Each host has its own, which started at another time and
-//! runs a little too fast or too slow. Both are counted in [`Instant`]s: `world` and `local` in the names tell them
-//! apart.
+//! Simulated clocks. The world has a reference clock that only the simulator can read. Each host has its own clock,
+//! which has an offset and runs slightly fast or slow. Both kinds of time are [`Instant`]s. To distinguish them, this
+//! module uses the name `world` for the reference time and `local` for a host's time.
 
 use lictor_core::time::{Duration, Instant};
 
 const MILLION: u128 = 1_000_000;
 
-/// Clock of a host, as a linear function of the world's time. A change of its rate starts a new line.
+/// A host's clock, modeled as a linear function of world time. A change of rate starts a new linear segment.
 #[derive(Clone, Debug)]
 pub(crate) struct Clock {
     world_start: Instant,
     local_start: Instant,
-    /// Local nanoseconds per million nanoseconds of the world.
+    /// Local nanoseconds per million nanoseconds of world time.
     rate: u128,
 }
 
 impl Clock {
-    /// Returns a clock that shows `local` at the world's beginning and gains `drift_ppm` nanoseconds per million.
+    /// Creates a clock that shows `local` at world time zero and drifts by `drift_ppm` parts per million.
     pub(crate) fn new(local: Instant, drift_ppm: i32) -> Self {
         Self { world_start: Instant::ZERO, local_start: local, rate: rate(drift_ppm) }
     }
 
-    /// Returns the local time at a time of the world.
+    /// Converts a world time to local time.
     pub(crate) fn local(&self, world: Instant) -> Instant {
         let passed = u128::from(world.as_nanos() - self.world_start.as_nanos());
         let shown = u128::from(self.local_start.as_nanos()) + divide(passed * self.rate, MILLION);
         Instant::from_nanos(u64::try_from(shown).unwrap_or(u64::MAX))
     }
 
-    /// Returns the first time of the world at which the clock shows `local` or more, or [`Instant::NEVER`].
+    /// Converts a local time to world time. Returns the earliest world time at which the clock has reached `local`, or
+    /// [`Instant::NEVER`].
     pub(crate) fn world(&self, local: Instant) -> Instant {
         if local == Instant::NEVER {
             return Instant::NEVER;
@@ -39,18 +40,19 @@ impl Clock {
         Instant::from_nanos(u64::try_from(world).unwrap_or(u64::MAX))
     }
 
-    /// Returns how long a local duration lasts in the world, at the clock's present rate.
+    /// Converts a local duration to world time at the clock's current rate.
     pub(crate) fn lasts(&self, local: Duration) -> Duration {
         Duration::from_nanos(u64::try_from(divide(local.as_nanos() * MILLION, self.rate)).unwrap_or(u64::MAX))
     }
 
-    /// Changes the rate of the clock from now on. The clock does not jump.
+    /// Changes the clock's rate, starting at the world time `world`. The clock's reading does not jump.
     pub(crate) fn set_drift(&mut self, world: Instant, drift_ppm: i32) {
         *self = Self { world_start: world, local_start: self.local(world), rate: rate(drift_ppm) };
     }
 }
 
-/// Divides in 64 bits where they are enough, as in the first five hours: that is several times as fast.
+/// Divides two numbers. Uses 64-bit arithmetic if the operands fit, because that is several times faster. The operands
+/// fit during the first five simulated hours.
 fn divide(dividend: u128, divisor: u128) -> u128 {
     match (u64::try_from(dividend), u64::try_from(divisor)) {
         (Ok(dividend), Ok(divisor)) => (dividend / divisor).into(),

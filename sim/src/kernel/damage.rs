@@ -1,16 +1,17 @@
-//! Lasting damage: disks that are empty, rotten or lack files, and machines that change their address. Damage is skipped
-//! if it could take a quorum's disks, or hide a quorum at unknown addresses: no cluster survives that.
+//! Inflicts permanent damage on hosts. A disk can be wiped or corrupted, a disk can lose files, and a host can change
+//! its address. No cluster survives if a quorum loses its disks or moves to unknown addresses, so damage that could
+//! cause this is skipped.
 //!
-//! What a damaged disk may lead to is known exactly, as the simulator knows which bytes were hit and what they meant:
+//! The simulator knows which bytes were damaged and what they contained, so it can predict the allowed outcomes
+//! exactly:
 //!
-//! - Bytes that nothing depends on change nothing. The server starts, and has the same state.
-//! - The older snapshot and the log replace a damaged snapshot, unless the damaged snapshot came from a leader or is ahead
-//!   of the durable log.
-//! - In the last writes of the log, damage looks like a write that a power loss tore. These may be lost, if neither a
-//!   later write nor the [mark of the log](lictor_core::recovery) says that they were durable; everything before them
-//!   must be there.
-//! - Everything else must be noticed. The server refuses to start, and gets an empty disk. If it is the end of the log
-//!   that is missing, the server joins its cluster again by itself, as another one.
+//! - Damage to unused bytes has no effect. The server starts with the same state.
+//! - The server replaces a damaged snapshot with the older snapshot and the log, unless the damaged snapshot came from
+//!   a leader or is ahead of the durable log.
+//! - Damage to the last log writes looks like a write torn by a power loss. Those writes may be lost if neither a later
+//!   write nor the [log mark](lictor_core::recovery) shows that they were durable. All earlier writes must survive.
+//! - The server must detect any other damage. It refuses to start and gets an empty disk. If only the tail of the log
+//!   is missing, it automatically rejoins its cluster as a new server.
 
 use std::fmt;
 
@@ -35,24 +36,24 @@ use crate::event_log::Kind;
 use crate::event_log::name;
 use crate::{require, violation};
 
-/// Most attempts to damage a disk until there is an effect.
+/// The maximum number of attempts to damage a disk. Another attempt is made if the previous damage had to be undone.
 const ATTEMPTS: usize = 12;
 
-/// Size of the header of a segment of the log.
+/// Size of a log segment's header.
 const SEGMENT_HEADER_BYTES: u64 = 32;
 
-/// What a damaged disk leads to.
+/// The outcome of damaging a disk.
 enum Verdict {
     /// The server has the same state as before.
     Harmless,
     /// The server must not start.
     Refused(Refusal),
-    /// The server lacks the last writes, and could not notice it.
+    /// The server has lost its last writes, and has no way to detect the loss.
     LostUnnoticed,
 }
 
 impl World {
-    /// Gives a machine an empty disk.
+    /// Gives a host an empty disk, unless that could cost the cluster its quorum.
     pub fn wipe_host(&mut self, host: usize, down: Duration, moves: bool) -> CheckOutcome {
         if !self.may_damage(host) {
             return Ok(());
@@ -60,7 +61,8 @@ impl World {
         self.replace_machine(host, down, moves)
     }
 
-    /// Returns whether any one server may go: there are three or more, they alone are the members, and all vote, run and reach each other.
+    /// Returns whether the cluster can survive the loss of any one server. This requires at least three servers, and
+    /// raft must have no other members. Every server must be a running voter that can reach the other servers.
     pub(crate) fn has_spare_server(&self) -> bool {
         let count = self.plan.servers();
         let Some(members) = self.undisputed_members().filter(|members| members.voter_count() == count) else {
@@ -74,7 +76,7 @@ impl World {
         count >= 3 && self.servers().all(is_sound)
     }
 
-    /// Puts an empty machine in the place of one that the cluster can do without.
+    /// Replaces a host with one that has an empty disk. The cluster must be able to tolerate losing the host.
     pub(crate) fn replace_machine(&mut self, host: usize, down: Duration, moves: bool) -> CheckOutcome {
         self.stats.damage.wiped += 1;
         self.stop_for_good(host)?;
@@ -83,9 +85,9 @@ impl World {
         Ok(())
     }
 
-    /// Returns whether some agent has yet to learn where a host is, or which server. If the host then joined under its name
-    /// with another ID, or moved, it would rightly be taken for two agents.
-    fn has_news(&self, host: usize) -> bool {
+    /// Returns whether some agent still has an outdated address or ID for a host. While this is true, the host must not
+    /// move or rejoin with another ID. The other agents would correctly see two conflicting agents.
+    fn has_outdated_entries(&self, host: usize) -> bool {
         let target = &self.hosts[host];
         let (address, id) = (target.gossip_address(), target.config.id.0.to_string());
         let others = self.hosts.iter().filter_map(|other| other.agent.as_ref());
@@ -95,7 +97,8 @@ impl World {
         })
     }
 
-    /// Returns whether a host may lose its disk or its address. If not, that is counted.
+    /// Returns whether the cluster can tolerate the loss of a host's disk or address. If not, counts the damage as
+    /// skipped.
     fn may_damage(&mut self, host: usize) -> bool {
         let target = &self.hosts[host];
         let may = !target.refuses && !target.is_setting_log_aside && self.can_do_without(host);
@@ -114,7 +117,7 @@ impl World {
         self.record.raft.lose(server)
     }
 
-    /// Replaces the disk with an empty one. The host becomes another server.
+    /// Replaces a host's disk with an empty one. The host becomes a new server.
     fn replace(&mut self, host: usize, moves: bool) -> CheckOutcome {
         let server = self.new_server(host);
         self.hosts[host].wipe(server);
@@ -133,7 +136,7 @@ impl World {
         self.each_workload(|workload, world| workload.handle_host(world, host, HostChange::Wiped))
     }
 
-    /// Returns the number of a new server on a host.
+    /// Allocates and returns the number of a new server on a host.
     pub(super) fn new_server(&mut self, host: usize) -> usize {
         let server = self.record.raft.join();
         self.host_of.push(host);
@@ -151,8 +154,8 @@ impl World {
         self.start_host(host)
     }
 
-    /// Simulates a power loss after which the disk is damaged, and judges what that leads to. An operator replaces a
-    /// disk with which the server refuses to start after `replace`.
+    /// Simulates a power loss that damages the disk, and checks the outcome. If the server refuses to start, an
+    /// operator replaces the disk. `replace` is the delay until the replacement.
     pub(crate) fn damage_disk(
         &mut self,
         host: usize,
@@ -160,7 +163,7 @@ impl World {
         replace: Duration,
         moves: bool,
     ) -> CheckOutcome {
-        if self.has_news(host) || !self.may_damage(host) {
+        if self.has_outdated_entries(host) || !self.may_damage(host) {
             return Ok(());
         }
         log_fault!(self, [host], 0, "{} loses power", self.title(host));
@@ -174,7 +177,7 @@ impl World {
             let target = &mut self.hosts[host];
             let Some((file, offset)) = damage.inflict(&mut target.disk, &mut target.disk_rng) else { break };
             let place = format!("{} at byte {offset} of {file}", damage.name());
-            let verdict = judge(target, &intact, &before, &file, offset).map_err(|why| {
+            let verdict = check_damage(target, &intact, &before, &file, offset).map_err(|why| {
                 violation!(
                     "disk/damage-handled",
                     [Server(server), Disk],
@@ -190,7 +193,7 @@ impl World {
                 Verdict::Harmless => {
                     log_fault!(self, [host], 0, "{} has {place}, which is harmless", name(host));
                     self.stats.damage.harmless += 1;
-                    self.hosts[host].is_scarred = true;
+                    self.hosts[host].has_harmless_damage = true;
                     self.hosts[host].discard_persisted();
                     let persisted = self.hosts[host].read_persisted().map_err(|why| {
                         violation!(
@@ -203,7 +206,7 @@ impl World {
                     self.record.raft.stopped(server, &persisted)?;
                     break;
                 }
-                // A server that forgets what it has promised may take the cluster with it. So this is not done.
+                // A server that silently forgets acknowledged writes could break the cluster, so undo this damage.
                 Verdict::LostUnnoticed => {
                     self.stats.damage.unnoticed += 1;
                     self.hosts[host].disk = intact.clone();
@@ -214,8 +217,8 @@ impl World {
         Ok(())
     }
 
-    /// Takes power from a machine whose disk has confirmed syncs that it did not do. Nothing can tell its server what it has
-    /// forgotten, so an operator replaces the disk. What is left on it must be an earlier state, or nothing that can be read.
+    /// Cuts the power of a host whose disk has been faking syncs. The server cannot detect the resulting data loss, so
+    /// an operator replaces the disk. The remaining data must either represent an earlier state or be unreadable.
     pub(crate) fn expose_lies(&mut self, host: usize, replace: Duration) -> CheckOutcome {
         if !self.hosts[host].disk.is_lying() {
             return Ok(());
@@ -225,7 +228,7 @@ impl World {
             return Ok(());
         }
         let target = &mut self.hosts[host];
-        // What the process has handed over belongs to what the disk had.
+        // Writes that the process has already submitted count as part of the state before the power loss.
         target.disk.crash_process(&mut target.disk_rng);
         let before = recover(&mut target.disk).ok().map(|before| State::of(&before));
         target.disk.lose_power(&mut target.disk_rng);
@@ -259,14 +262,14 @@ impl World {
         Ok(())
     }
 
-    /// Handles damage that prevents a start.
+    /// Handles damage that prevents the server from starting.
     fn refuse(&mut self, host: usize, why: &Refusal, replace: Duration, moves: bool) -> CheckOutcome {
         self.hosts[host].discard_persisted();
         self.stop_for_good(host)?;
         if why.can_rejoin() {
             self.stats.damage.rejoined += 1;
             let server = self.new_server(host);
-            self.hosts[host].begin_anew(server);
+            self.hosts[host].rejoin_as_new_server(server);
             log_event!(
                 self,
                 Kind::Members,
@@ -286,9 +289,9 @@ impl World {
         Ok(())
     }
 
-    /// Stops a machine, which returns at another address.
+    /// Stops a host and restarts it at a new address after `down`.
     pub fn move_host(&mut self, host: usize, down: Duration) -> CheckOutcome {
-        if self.has_news(host) || !self.may_damage(host) {
+        if self.has_outdated_entries(host) || !self.may_damage(host) {
             return Ok(());
         }
         self.stats.damage.moved += 1;
@@ -300,7 +303,8 @@ impl World {
         Ok(())
     }
 
-    /// Stops all machines, which return at other addresses. An operator tells the servers who is where.
+    /// Stops all hosts and restarts them at new addresses. An operator gives the servers the new addresses in
+    /// `peers.json`.
     pub fn renumber(&mut self, down: Duration) -> CheckOutcome {
         let Some(mut members) = self.undisputed_members() else {
             self.stats.damage.skipped += 1;
@@ -330,7 +334,7 @@ impl World {
         Ok(())
     }
 
-    /// Returns the members if all agree on them, and all are there.
+    /// Returns the raft configuration if all servers agree on it and all its members still exist.
     pub(super) fn undisputed_members(&self) -> Option<Configuration> {
         let members = self.record.raft.members().filter(|members| {
             let agree = self.record.raft.all_in_force().all(|other| other == *members);
@@ -341,7 +345,8 @@ impl World {
         members.cloned()
     }
 
-    /// Asks an agent to leave the pool. It returns after a while, or not.
+    /// Asks an agent to leave the gossip pool. `down` is the downtime that follows, and `then` determines whether and
+    /// how the agent rejoins afterwards.
     pub fn leave(&mut self, host: usize, down: Duration, then: Return) {
         let leaver = &self.hosts[host];
         if leaver.agent.is_none() || leaver.leaving.is_some() || !self.can_do_without(host) {
@@ -360,7 +365,8 @@ impl World {
         }
     }
 
-    /// Ends an agent that is about to leave. Later somebody has another agent remove it by force.
+    /// Crashes an agent while it is leaving. Also schedules a force-leave request, which asks another agent to remove
+    /// the crashed agent.
     fn die_leaving(&mut self, host: usize, generation: u64, down: Duration) -> CheckOutcome {
         if self.hosts[host].generation != generation || self.hosts[host].leaving.is_none() {
             return Ok(());
@@ -381,7 +387,7 @@ impl World {
     pub(super) fn stop_after_leaving(&mut self, host: usize) -> CheckOutcome {
         let (down, then) = self.hosts[host].leaving.unwrap_or((Duration::ZERO, Return::Same));
         self.stats.damage.left += 1;
-        log_event!(self, Kind::Members, "{} has left the cluster (planned return: {then:?})", name(host));
+        log_event!(self, Kind::Members, "{} has left the cluster (rejoin mode: {then:?})", name(host));
         self.stop_host(host, false)?;
         match then {
             Return::Never | Return::Dies if self.hosts[host].plan.client => {
@@ -398,13 +404,13 @@ impl World {
         Ok(())
     }
 
-    /// Returns whether a quorum is left without this host, or with it at another address, in each configuration that
-    /// may be in force, and in those that may follow.
+    /// Returns whether a quorum would remain if this host lost its disk or changed its address. Considers every raft
+    /// configuration that could be active now or become active next.
     #[must_use]
     pub fn can_do_without(&self, host: usize) -> bool {
         let server = self.hosts[host].server;
         if self.record.raft.members().is_none() && !self.hosts[host].plan.client {
-            // The servers that bootstrap the cluster must be there.
+            // All bootstrap servers are needed until the cluster has formed.
             return false;
         }
         let mut removing = self.may_yet_remove();
@@ -416,12 +422,12 @@ impl World {
             if !members.is_member(self.plan.peer(server)) {
                 return true;
             }
-            // The server may be about to get a vote.
+            // The server may be about to be promoted to a voter.
             let count = members.voter_count() + usize::from(!members.is_voter(self.plan.peer(server)));
             let leaving = removing.iter().filter(|server| members.is_voter(self.plan.peer(**server))).count();
             let slack = leaving + usize::from(!all_fine);
             let gone = voters(members).filter(|number| *number != server && self.is_gone(*number, members)).count();
-            // So may one that is gone, as long as the leader has not missed it.
+            // A lost non-voter may also be promoted if the leader has not yet noticed the loss.
             let others = members.servers.keys().filter(|id| !members.is_voter(**id)).map(|id| server_of(*id));
             let is_gone = |number: &usize| *number < self.host_of.len() && self.is_gone(*number, members);
             let promoted = others.filter(|number| *number != server).filter(is_gone).count();
@@ -429,7 +435,7 @@ impl World {
         })
     }
 
-    /// Returns the live voters that an operator may yet remove.
+    /// Returns the live voters that could still be removed by a pending request from the operator.
     pub(crate) fn may_yet_remove(&self) -> Vec<usize> {
         self.removing.iter().filter(|(_, until)| **until > self.now).map(|(server, _)| *server).collect()
     }
@@ -438,21 +444,21 @@ impl World {
         host.agent.is_some() && host.leaving.is_none() && !host.is_paused(self.now) && host.stalled_until <= self.now
     }
 
-    /// Returns whether this voter has lost its disk, or is not at the configuration's address.
+    /// Returns whether a server has lost its disk, or has moved away from the address that `members` lists for it.
     pub(crate) fn is_gone(&self, server: usize, members: &Configuration) -> bool {
         let host = &self.hosts[self.host_of[server]];
         self.record.raft.is_lost(server) || members.address(self.plan.peer(server)) != Some(host.address())
     }
 
-    /// Returns whether a member is the server that its host is now.
+    /// Returns whether `id` belongs to the server that currently occupies its host.
     pub(crate) fn is_current(&self, id: PeerId) -> bool {
         let server = server_of(id);
-        // An impostor is on none.
+        // An impostor has no host.
         let host = self.host_of.get(server).map(|host| &self.hosts[*host]);
         host.is_some_and(|host| host.server == server && !host.refuses)
     }
 
-    /// Replaces the disk of a damaged machine soon.
+    /// Schedules the replacement of a host's damaged disk after a short delay.
     pub(super) fn replace_soon(&mut self, host: usize) {
         debug_assert!(
             self.phase != Phase::Faults,
@@ -466,7 +472,8 @@ impl World {
 }
 
 impl Host {
-    /// Records whether the snapshots to which `ops` give their final names came from a leader.
+    /// Records which snapshot files came from a leader. A snapshot is recorded when an operation in `ops` renames it to
+    /// its final name.
     pub(super) fn note_snapshot_origins(&mut self, ops: &[FileOp]) {
         for op in ops {
             let FileOp::Rename { file, to } = op else { continue };
@@ -478,22 +485,31 @@ impl Host {
         }
     }
 
-    /// Returns whether `file` is a snapshot that the server must be able to start without. `before` is the state of the intact disk.
+    /// Returns whether `file` is a redundant snapshot, which means that the server must be able to start without it.
+    /// `before` is the state of the intact disk.
     fn has_spare_for(&self, file: &str, before: &Recovered) -> bool {
-        // Each server keeps two snapshots, and the log from the older one on.
+        // Each server keeps two snapshots, and the log starting from the older one.
         let (Some(damaged), [(newest, _), _, ..]) = (snapshot::position_of(file), &before.kept[..]) else {
             return false;
         };
-        // A leader's snapshot contains entries that the log never had. An older snapshot remains next to it only after a crash.
+        // A snapshot from a leader covers entries that this server's log never had. An older snapshot coexists with
+        // such a snapshot only after a crash.
         let is_only_copy = damaged == *newest && self.received_snapshots.contains(file);
-        !is_only_copy && !self.is_scarred
+        !is_only_copy && !self.has_harmless_damage
     }
 }
 
-/// Judges damage of a file from a byte on. `before` is the state that the intact disk has.
-fn judge(host: &mut Host, intact: &Disk, before: &Recovered, file: &str, offset: u64) -> Result<Verdict, String> {
+/// Checks how recovery handles damage to `file`. `offset` is the first damaged byte, and `before` is the state of the
+/// intact disk.
+fn check_damage(
+    host: &mut Host,
+    intact: &Disk,
+    before: &Recovered,
+    file: &str,
+    offset: u64,
+) -> Result<Verdict, String> {
     let is_log = wal::segment_number(file).is_some();
-    // The oracle: what there is without the damaged byte and all that was written after it.
+    // Compute the reference state by removing the damaged byte and everything written after it.
     let mut rest = intact.clone();
     rest.remove_from(file, offset);
     if is_log {
@@ -506,14 +522,15 @@ fn judge(host: &mut Host, intact: &Disk, before: &Recovered, file: &str, offset:
     let has_spare = host.has_spare_for(file, before) && !is_ahead_of_log;
     let before = State::of(before);
     let mark = mark_of(&mut intact.clone());
-    // The mark tells how long the log's last file must be, with the space that is set aside in it.
+    // The log mark records the required length of the log's last file, including preallocated space.
     let is_shorter = mark.is_some_and(|mark| {
         wal::segment_number(file) == Some(mark.extent.segment)
             && (host.disk.contents(file).unwrap_or_default().len() as u64) < mark.extent.bytes
     });
-    // Without its header, nothing tells that a segment is empty. The first one's is written at the start, by no write of the log.
+    // Without its header, a segment cannot be recognized as empty. The first segment's header is written at startup,
+    // not by a log write.
     let is_header = is_log && offset < SEGMENT_HEADER_BYTES && host.disk.contents(file).is_some();
-    // A write that cannot be read may have held a vote.
+    // An unreadable write may have contained a vote.
     let is_needed = is_shorter || is_header || host.has_written(file, offset) || without != Some(before);
     let mut damaged = host.disk.clone();
     match recover(&mut host.disk) {
@@ -553,7 +570,7 @@ fn judge(host: &mut Host, intact: &Disk, before: &Recovered, file: &str, offset:
     }
 }
 
-/// What binds a server: the end of its log, its term, and its vote.
+/// The state that a server must not lose: the end of its log, its term and its vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct State {
     end: Position,
@@ -576,12 +593,12 @@ impl fmt::Display for State {
     }
 }
 
-/// Returns the name of the file with the mark of the log.
+/// Returns the name of the log mark file, which records the last durable write.
 pub(super) fn mark_file() -> String {
     format!("{}{}", state_file::FOLDER, recovery::LOG_MARK)
 }
 
-/// Returns the mark of the log on a disk.
+/// Reads the log mark from a disk.
 fn mark_of(disk: &mut Disk) -> Option<LogMark> {
     state_file::open(&disk.contents(&mark_file())?).ok()
 }

@@ -1,8 +1,10 @@
-//! Kernel support for [directed tests](crate::cluster): hosts that start with any configuration, several raft clusters on one
-//! network, and agent outputs that the test handles in place of a workload.
+//! Kernel support for [directed tests](crate::cluster). In these tests, hosts can start with any configuration, and
+//! several raft clusters can share one network. The test also handles the agent outputs that a workload would normally
+//! handle.
 //!
-//! The kernel has one [`Record`] and one list of checkers. A directed world keeps a pair of them for each [`Group`], and
-//! [focuses](World::focus) on a host's group before it runs anything on that host.
+//! The kernel has one [`Record`] and one list of checkers. In a directed test, each [`Group`] has its own record and
+//! checkers. Before the kernel runs anything on a host, it calls [`focus`](World::focus) to activate the record and
+//! checkers of that host's group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -25,10 +27,10 @@ use super::{Answer, CheckOutcome, Checker, World};
 use crate::event_log::name;
 use crate::require;
 
-/// Longest duration of a log write that stalls.
+/// Maximum duration of a stalled log write.
 const LONGEST_STALL: Duration = Duration::from_millis(2_500);
 
-/// Time after a slow write in which calls may still fail because of it.
+/// How long a slow disk write can keep causing calls to fail after the write has completed.
 const RECOVERY_TIME: Duration = Duration::from_secs(10);
 
 /// Behavior of all disks in a [`Cluster`](crate::Cluster). By default, writes take no time and always succeed.
@@ -55,7 +57,8 @@ pub(super) enum DiskWork {
     FileTask,
 }
 
-/// The agents of one gossip pool, which share one raft log. The fields of the group in focus are in the [`World`].
+/// The agents of one gossip pool, which share one raft log. While the kernel runs a host of this group, the group's
+/// fields are swapped into the [`World`].
 #[derive(Debug)]
 struct Group {
     pool: String,
@@ -64,23 +67,23 @@ struct Group {
     host_of: Vec<usize>,
 }
 
-/// State of a world that a test directs. Hosts in the public lists are numbered from 1.
+/// The additional state of a world under a directed test. In the lists that the test can read, host numbers start at 1.
 #[derive(Debug, Default)]
 pub(crate) struct Directed {
     groups: Vec<Group>,
     /// Hosts whose disks belong to an agent.
     used: BTreeSet<usize>,
-    /// Host on which each peer was started last.
+    /// The host on which each peer was last started.
     peers: BTreeMap<PeerId, usize>,
-    /// Peers that have run on two hosts at once.
+    /// The peer IDs that have been in use on two hosts at the same time.
     copied: BTreeSet<PeerId>,
-    /// Calls whose clients have hung up. Their agents may still reply.
+    /// Calls whose clients have disconnected. Their agents may still reply.
     pub(crate) abandoned: BTreeSet<CallId>,
     pub(crate) disks: Disks,
     pub(crate) full_disks: BTreeSet<usize>,
     /// Additional duration of each log write, by host.
     pub(crate) disk_delays: BTreeMap<usize, Duration>,
-    /// End of the latest log write that was slow.
+    /// The end time of the latest slow log write.
     last_slow_sync: Option<Instant>,
     /// Number of log writes and preallocations, by host.
     pub(crate) log_writes: BTreeMap<usize, usize>,
@@ -89,12 +92,13 @@ pub(crate) struct Directed {
     pub(crate) notices: Vec<(u64, Notice)>,
     pub(crate) children: Vec<(u64, child::Action)>,
     pub(crate) check_runs: Vec<(u64, CheckRun)>,
-    /// Messages between agents, while the test records them.
+    /// The recorded messages between agents, or `None` if the test is not recording.
     pub(crate) messages: Option<Vec<(Instant, Envelope)>>,
 }
 
 impl Directed {
-    /// Returns whether any disk is slow or full, or has been slow recently enough to affect a call at `since`.
+    /// Returns whether disk faults could affect a call that started at `since`. This is the case if any disk is slow or
+    /// full, or was slow recently.
     pub(super) fn has_disk_faults(&self, since: Instant) -> bool {
         self.disks != Disks::default()
             || !self.full_disks.is_empty()
@@ -104,7 +108,7 @@ impl Directed {
 }
 
 impl World {
-    /// Makes the record and the checkers those of a host's group. Only a directed world has more than one group.
+    /// Activates the record and checkers of the host's group. Only a directed test has more than one group.
     #[inline]
     pub(crate) fn focus(&mut self, host: usize) {
         if self.hosts[host].group != self.group {
@@ -112,7 +116,7 @@ impl World {
         }
     }
 
-    /// Makes the record and the checkers those of a group.
+    /// Activates the record and checkers of `group`.
     pub(crate) fn focus_on_group(&mut self, group: usize) {
         let directed = self.directed.as_mut().expect("groups exist only in directed tests");
         for number in [self.group, group] {
@@ -137,12 +141,12 @@ impl World {
         self.directed.as_mut().expect("this method is available only in directed tests")
     }
 
-    /// Returns whether an agent has run on a host since its disk was last erased.
+    /// Returns whether an agent has run on the host since the host's disk was last erased.
     pub(crate) fn is_used(&self, host: usize) -> bool {
         self.directed().used.contains(&host)
     }
 
-    /// Returns the group of an agent, and creates it with `checkers` if the agent is its first.
+    /// Returns an agent's group. If the group does not exist yet, creates it with `checkers`.
     fn group_of(&mut self, config: &Config, checkers: Vec<Box<dyn Checker>>) -> usize {
         let pool = &config.gossip.options.pool;
         if let Some(known) = self.directed().groups.iter().position(|group| group.pool == *pool) {
@@ -152,7 +156,7 @@ impl World {
         record.reads = Reads::new(self.hosts.len());
         record.keep_commands();
         record.model.has_repeated_values = true;
-        // The model of tokens knows only the commands that the workloads send.
+        // The token model supports only the commands that the workloads send.
         record.model.ignores_tokens = true;
         let mut checkers = checkers.into_iter().map(Some).collect();
         if self.group_count() == 0 {
@@ -164,7 +168,8 @@ impl World {
         self.group_count() - 1
     }
 
-    /// Starts an agent on a host that is down, with the data on its disk. `checkers` watch the agent's group if it is new.
+    /// Starts an agent on a stopped host, with the data on its disk. `checkers` is used only if the agent's group is
+    /// new.
     pub(crate) fn start_with(&mut self, host: usize, config: Config, checkers: Vec<Box<dyn Checker>>) -> CheckOutcome {
         let group = self.group_of(&config, checkers);
         let runs_elsewhere = self.hosts.iter().any(|other| other.agent.is_some() && other.config.id == config.id);
@@ -181,8 +186,8 @@ impl World {
         self.start_host(host)
     }
 
-    /// Tells the raft checker which server the disk of a host belongs to. A copy of a running agent counts as a further
-    /// server, whose log must agree with all others.
+    /// Registers a host's disk with the raft checker. A copy of a running agent counts as an additional server, whose
+    /// log must agree with all other logs.
     fn enroll(&mut self, host: usize, id: PeerId, runs_elsewhere: bool) -> CheckOutcome {
         let (mut server, group) = (server_of(id), self.group);
         let is_original =
@@ -217,7 +222,7 @@ impl World {
         self.stop_host(host, false)
     }
 
-    /// Handles an output of an agent in a directed world. Returns it if the kernel must still carry it out.
+    /// Handles an agent's output in a directed world. Returns the output if the kernel must still perform it.
     pub(super) fn intercept(&mut self, host: usize, output: Output) -> Result<Option<Output>, String> {
         let (number, now) = (host as u64 + 1, self.now);
         let is_open = matches!(&output, Output::Reply { id, .. } if self.open_call(*id).is_some());
@@ -265,7 +270,7 @@ impl World {
             }
             Output::RunCheck(run) => directed.check_runs.push((number, run)),
             Output::Child(action) => directed.children.push((number, action)),
-            // The kernel treats conflicts and fatal notices as violations. A directed test provokes them on purpose.
+            // The kernel treats conflicts and fatal notices as violations, but a directed test causes them on purpose.
             Output::Notice(notice) => {
                 self.hosts[host].has_left |= notice.is_fatal();
                 self.disturb_by(&notice);
@@ -295,20 +300,20 @@ impl World {
     }
 
     /// Returns whether a test makes a disk operation fail for lack of space.
-    pub(super) fn lacks_room(&mut self, host: usize, work: DiskWork) -> bool {
+    pub(super) fn is_out_of_space(&mut self, host: usize, work: DiskWork) -> bool {
         let Some(Directed { disks, full_disks, .. }) = self.directed.as_deref() else { return false };
         disks.full
             || full_disks.contains(&host)
             || work == DiskWork::FileTask && self.hosts[host].disk_rng.below(100) < disks.no_room_percent
     }
 
-    /// Advances the clock to a time before which nothing is scheduled.
+    /// Advances the clock to `at`. No event may be scheduled before that time.
     pub(crate) fn advance_to(&mut self, at: Instant) {
         debug_assert!(self.next().is_none_or(|next| next >= at), "advancing the clock should not skip an event");
         self.now = self.now.max(at);
     }
 
-    /// Removes the checkers with these names from the group in focus.
+    /// Removes the named checkers from the currently active host group.
     pub(crate) fn remove_checkers(&mut self, names: &[&str]) {
         self.checkers.retain(|checker| checker.as_ref().is_none_or(|checker| !names.contains(&checker.name())));
     }

@@ -1,21 +1,22 @@
-//! A disk that loses unsynced data. An agent's writes go through a queue, in groups that become durable together. When
-//! the power fails, unsynced changes survive in part, at random:
+//! A simulated disk that can lose unsynced data. An agent's writes are queued and become durable in groups. When the
+//! power fails, a random part of the unsynced changes survives:
 //!
-//! - Sectors are written in any order. Of two writes in one unsynced group, the later one may survive without the
-//!   earlier one, and of one write any subset of its sectors.
-//! - A sector is written as a whole, with the content that the page cache had at that time. It shows some prefix of its
+//! - Sectors are written in any order. A later write in an unsynced group may survive without an earlier one, and any
+//!   subset of a write's sectors may survive.
+//! - A sector is written atomically, with the page cache's content at that time, so it reflects some prefix of its
 //!   changes.
-//! - The length of a file and its directory entry are written at any time up to the sync. A file that was never synced
-//!   may be gone, and a removed one may be back.
-//! - A renamed file is whole, under its new name or, if the power fails before the directory is synced, under its old
-//!   one. In the latter case the replaced file is back.
+//! - A file's length and its directory entry are written at any time up to the sync. A file that was never synced may
+//!   disappear, and a removed file may reappear.
+//! - A renamed file is complete. It has its new name, or its old name if the power fails before the directory is
+//!   synced. In the latter case, the replaced file reappears.
 //!
-//! If only the process dies, the page cache survives with everything that the process had passed to the system.
+//! If only the process dies, the page cache survives with everything that the process had passed to the operating
+//! system.
 //!
-//! A disk may also lie: it confirms syncs, and keeps nothing back from a power loss that it has not written by itself. A
-//! renamed file may then have its new name without its content.
+//! A disk may also *lie*, which means that it acknowledges syncs without performing them. A power loss then preserves
+//! only the data that the disk happened to write anyway. A renamed file may have its new name but lack its content.
 //!
-//! File tasks go through a queue of their own, one after the other, beside the writes.
+//! File tasks have a separate queue. They run one at a time, concurrently with the log writes.
 
 mod damage;
 mod file;
@@ -34,28 +35,29 @@ pub(crate) use damage::{BitFlip, Damage, LostFile, ZeroedEnd};
 pub(crate) use file::Survival;
 use file::{Change, File};
 
-/// Disk of a host.
+/// A host's simulated disk.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Disk {
     files: BTreeMap<FileName, File>,
-    /// Writes that wait for the disk thread.
+    /// Writes that are waiting for the disk thread.
     queue: VecDeque<Write>,
-    /// Group of writes that the disk thread is writing and syncing.
+    /// The group of writes that the disk thread is currently writing and syncing.
     active: Vec<Write>,
-    /// File tasks. The first one is in progress if `is_at_job`.
+    /// The queued file tasks. The first is in progress if `is_at_job` is set.
     jobs: VecDeque<Job>,
     is_at_job: bool,
     /// Renames that a power loss may undo, in order.
     renames: Vec<Renamed>,
     /// Capacity in bytes, if it is limited.
     capacity: Option<u64>,
-    /// Whether even reserved space takes no writes while the capacity is limited.
+    /// Whether the disk behaves like a copy-on-write file system. If so, a capacity limit also makes writes to reserved
+    /// space fail.
     pub(crate) copies_on_write: bool,
-    /// Whether the group in progress waits for space.
+    /// Whether the current group of writes is waiting for free space.
     pub(crate) is_blocked: bool,
-    /// Whether each write is a group of its own, so that a backlog can build up.
+    /// Whether each write is synced separately, so that a backlog can build up.
     pub(crate) syncs_each_write: bool,
-    /// Whether it confirms syncs without doing them.
+    /// Whether the disk acknowledges syncs without performing them.
     lies: bool,
     /// Whether the next sync fails.
     fails: bool,
@@ -66,7 +68,7 @@ pub(crate) struct Disk {
 struct Renamed {
     from: FileName,
     to: FileName,
-    /// File that had the new name before.
+    /// The file that the rename replaced.
     displaced: Option<File>,
 }
 
@@ -80,13 +82,15 @@ pub(crate) enum WriteError {
 }
 
 impl Disk {
-    /// Submits a write to the disk thread. Returns true if the thread was idle: then [`Self::begin`] is due.
+    /// Submits a write to the disk thread. Returns true if the thread was idle, in which case the caller must call
+    /// [`Self::begin`].
     pub(crate) fn submit(&mut self, write: Write) -> bool {
         self.queue.push_back(write);
         self.active.is_empty() && self.queue.len() == 1
     }
 
-    /// Starts a group of all queued writes. Returns its size in bytes, or `None` if the queue is empty.
+    /// Starts writing all queued writes as one group. Returns the group's size in bytes, or `None` if the queue is
+    /// empty.
     pub(crate) fn begin(&mut self) -> Option<usize> {
         debug_assert!(self.active.is_empty(), "the disk thread should process one group of writes at a time");
         let count = if self.syncs_each_write { self.queue.len().min(1) } else { self.queue.len() };
@@ -96,7 +100,7 @@ impl Disk {
         (!self.active.is_empty()).then_some(total)
     }
 
-    /// Completes the group with a sync. Returns the last of its writes.
+    /// Writes and syncs the current group. Returns the sequence number of its last write.
     pub(crate) fn complete(&mut self) -> Result<Option<WriteSeq>, WriteError> {
         if !self.has_room_for_group() {
             return Err(WriteError::NoRoom);
@@ -130,7 +134,8 @@ impl Disk {
         !self.copies_on_write && (growth == 0 || self.used() + growth <= capacity)
     }
 
-    /// Reserves space, if there is any. A file that is long enough needs none.
+    /// Reserves space for a file, and returns whether the reservation succeeded. A file that is already long enough
+    /// needs no more space.
     pub(crate) fn reserve(&mut self, name: &FileName, size: u64) -> bool {
         let length = self.files.get(name).map_or(0, File::length);
         let used = self.used();
@@ -147,29 +152,29 @@ impl Disk {
         self.capacity = spare.map(|spare| self.used() + spare);
     }
 
-    /// Removes the limit, and ends lies: all that was confirmed is durable.
+    /// Ends all disk faults: removes the capacity limit and makes all acknowledged writes durable.
     pub(crate) fn heal(&mut self) {
         self.limit(None);
         self.fails = false;
         self.stop_lying();
     }
 
-    /// Has the next sync fail.
+    /// Makes the next sync fail.
     pub(crate) fn fail_next_sync(&mut self) {
         self.fails = true;
     }
 
-    /// Has the disk confirm syncs from now on that it does not do.
+    /// Makes the disk acknowledge syncs without performing them.
     pub(crate) fn lie(&mut self) {
         self.lies = true;
     }
 
-    /// Returns whether the disk confirms syncs that it does not do.
+    /// Returns whether the disk acknowledges syncs without performing them.
     pub(crate) fn is_lying(&self) -> bool {
         self.lies
     }
 
-    /// Makes everything durable that was confirmed.
+    /// Stops faking syncs, and makes all acknowledged writes durable.
     pub(crate) fn stop_lying(&mut self) {
         if std::mem::take(&mut self.lies) {
             self.renames.clear();
@@ -177,23 +182,23 @@ impl Disk {
         }
     }
 
-    /// Simulates the death of the process. The queue is lost. Of the group in progress, the first few changes had
-    /// reached the page cache.
+    /// Simulates a process crash. Queued writes are lost, and only a prefix of the current group's changes reaches the
+    /// page cache.
     pub(crate) fn crash_process(&mut self, rng: &mut Rng) {
-        self.break_off_jobs(rng);
+        self.abort_jobs(rng);
         self.queue.clear();
         let ops: Vec<FileOp> = std::mem::take(&mut self.active).into_iter().flat_map(|write| write.ops).collect();
         if std::mem::take(&mut self.is_blocked) || ops.is_empty() {
             return;
         }
-        // Mostly all of them: writing is quick, and the sync is slow.
+        // Usually all changes reach the page cache, because writing is fast and syncing is slow.
         let handed_over = if rng.one_in(3) { rng.below(ops.len() as u64 + 1) as usize } else { ops.len() };
         for op in &ops[..handed_over] {
             self.apply(op);
         }
     }
 
-    /// Simulates a power loss. Unsynced changes survive in part.
+    /// Simulates a power loss. Only some of the unsynced changes survive.
     pub(crate) fn lose_power(&mut self, rng: &mut Rng) {
         self.crash_process(rng);
         let survival = Survival::draw(rng);
@@ -202,7 +207,8 @@ impl Disk {
         self.lies = false;
     }
 
-    /// Returns the worst outcome of a power loss now: only what was synced.
+    /// Returns a copy of the disk that contains only the synced data. This is the worst possible outcome of a power
+    /// loss at this moment.
     pub(crate) fn durable(&self) -> Self {
         let mut left = Self { files: self.files.clone(), renames: self.renames.clone(), ..Self::default() };
         let mut rng = Rng::seeded(0);
@@ -219,7 +225,7 @@ impl Disk {
         }
     }
 
-    /// Applies the repairs that recovery requests. Only renames are durable at once.
+    /// Applies the repairs that recovery requests. Only renames become durable immediately.
     pub(crate) fn repair(&mut self, repairs: &[FileOp]) {
         for op in repairs {
             self.apply(op);
@@ -229,7 +235,8 @@ impl Disk {
         }
     }
 
-    /// Syncs only what the repairs touched. Content that recovery trusts without a repair may still be lost.
+    /// Syncs only the data that the repairs changed. Any other unsynced data may still be lost, even if recovery relied
+    /// on it.
     pub(crate) fn sync_repairs(&mut self, repairs: &[FileOp]) {
         for op in repairs {
             self.sync(op);
@@ -241,12 +248,12 @@ impl Disk {
         *self = Self { capacity: self.capacity, ..Self::default() };
     }
 
-    /// Returns the names of all files, as a program lists them.
+    /// Returns the names of all files, as a directory listing would show them.
     pub(crate) fn list(&self) -> Vec<FileName> {
         self.files.iter().filter(|(_, file)| !file.is_removed()).map(|(name, _)| name.clone()).collect()
     }
 
-    /// Returns the content of a file, as a program reads it.
+    /// Returns a file's content as a process would read it, including unsynced changes.
     pub(crate) fn contents(&mut self, name: &str) -> Option<Bytes> {
         self.files.get_mut(name).filter(|file| !file.is_removed()).map(File::read)
     }
@@ -284,7 +291,7 @@ impl Disk {
         self.renames.push(Renamed { from: from.clone(), to: to.clone(), displaced });
     }
 
-    /// Undoes unsynced renames after a power loss, or not.
+    /// Decides which unsynced renames a power loss undoes, and reverts them.
     fn undo_renames(&mut self, survival: Survival, rng: &mut Rng) {
         for Renamed { from, to, displaced } in std::mem::take(&mut self.renames).into_iter().rev() {
             let undone = match survival {
@@ -292,7 +299,7 @@ impl Disk {
                 Survival::Everything => false,
                 Survival::Prefix | Survival::Sectors => rng.one_in(2),
             };
-            // If the old name is in use again, or the file has moved on, the rename has certainly happened.
+            // If the old name has been reused or the file has been renamed again, this rename must have taken effect.
             if undone
                 && !self.files.contains_key(&from)
                 && let Some(moved) = self.files.remove(&to)

@@ -1,4 +1,4 @@
-//! Disks: grouped writes of the log, reservations, and file tasks.
+//! Schedules the hosts' disk operations: grouped log writes, space reservations and file tasks.
 
 use lictor_core::io::{FileName, FileOp, Input, Job, JobOutcome, Write};
 use lictor_core::time::Duration;
@@ -11,10 +11,10 @@ use super::{CheckOutcome, Event, Phase, World, log_event, log_fault};
 use crate::event_log::Kind;
 use crate::event_log::name;
 
-/// Longest duration of a sync, well below the length of the liveness phase.
+/// Maximum duration of a sync. The limit is much shorter than the liveness phase.
 const SLOWEST_SYNC: Duration = Duration::from_secs(2);
 
-/// Pause before a write that found no space is tried again.
+/// Delay before retrying a write that failed on a full disk.
 const FULL_DISK_PAUSE: Duration = Duration::from_millis(100);
 
 impl World {
@@ -40,7 +40,7 @@ impl World {
     fn begin_sync(&mut self, host: usize) {
         let target = &mut self.hosts[host];
         let Some(bytes) = target.disk.begin() else { return };
-        // 100 MB per second, and a sync.
+        // Model a transfer at 100 MB per second, followed by a sync.
         let transfer = Duration::from_nanos(bytes as u64 * 10);
         let sync = (target.disk_rng.micros(target.plan.sync_us) * target.disk_factor).min(SLOWEST_SYNC);
         let generation = target.generation;
@@ -97,9 +97,9 @@ impl World {
 
     pub(super) fn reserve(&mut self, host: usize, file: FileName, size: u64) {
         self.note(Mark::Reserve, size);
-        let lacks_room = self.lacks_room(host, DiskWork::Reservation);
+        let is_out_of_space = self.is_out_of_space(host, DiskWork::Reservation);
         let target = &mut self.hosts[host];
-        let granted = !lacks_room && target.disk.reserve(&file, size);
+        let granted = !is_out_of_space && target.disk.reserve(&file, size);
         let wait = target.disk_rng.micros(target.plan.sync_us);
         let generation = target.generation;
         self.stats.reservations_refused += u64::from(!granted);
@@ -118,7 +118,7 @@ impl World {
         self.note(Mark::FileTask, host as u64);
         self.trace_ops(&job.ops);
         log_event!(self, Kind::Detail, "{} starts file task {}: {}", name(host), job.id, describe(&job.ops));
-        self.hosts[host].work.file_tasks += u64::from(!is_piece(&job));
+        self.hosts[host].work.file_tasks += u64::from(!is_snapshot_chunk(&job));
         self.hosts[host].log_marks.begin(&job)?;
         self.hosts[host].note_snapshot_origins(&job.ops);
         if self.hosts[host].disk.submit_job(job) {
@@ -148,12 +148,14 @@ impl World {
             return;
         }
         self.note(Mark::FileTaskDone, host as u64);
-        // A disk that stays full refuses all that follows, too, which hides a piece that is missing.
+        // Occasionally fail a single snapshot chunk. On a disk that stays full, all later chunks fail too, which would
+        // hide a bug that skips one chunk.
         let may_refuse = self.plan.rare_choices && self.phase == Phase::Faults;
-        let lacks_room = self.lacks_room(host, DiskWork::FileTask);
+        let is_out_of_space = self.is_out_of_space(host, DiskWork::FileTask);
         let target = &mut self.hosts[host];
-        let refused =
-            target.disk.refuse_job_if(|job| lacks_room || may_refuse && is_piece(job) && target.disk_rng.one_in(128));
+        let refused = target.disk.refuse_job_if(|job| {
+            is_out_of_space || may_refuse && is_snapshot_chunk(job) && target.disk_rng.one_in(128)
+        });
         if let Some((id, outcome)) = refused.or_else(|| target.disk.complete_job()) {
             self.stats.jobs += 1;
             self.stats.jobs_without_room += u64::from(outcome == JobOutcome::NoRoom);
@@ -175,8 +177,8 @@ impl World {
     }
 }
 
-/// Returns whether a file task writes a piece of a snapshot, of which there may be many.
-fn is_piece(job: &Job) -> bool {
+/// Returns whether a file task writes a snapshot chunk. A snapshot can have many chunks.
+fn is_snapshot_chunk(job: &Job) -> bool {
     let writes = |op: &FileOp| matches!(op, FileOp::Write { file, .. } if file.starts_with("raft/"));
     job.ops.iter().all(writes)
 }

@@ -1,4 +1,4 @@
-//! Matches committed changes of keys with the requests that may have caused them.
+//! Matches committed key changes with the requests that may have caused them.
 
 use bytes::Bytes;
 use lictor_core::api::{Request, kv, txn};
@@ -32,7 +32,7 @@ impl Effect {
         }
     }
 
-    /// Returns whether this effect leaves `key` with `value`, which is `None` for a deleted key.
+    /// Returns whether this effect could have set `key` to `value`. A `value` of `None` means that the key was deleted.
     pub(crate) fn explains(&self, key: &Bytes, value: Option<&Bytes>) -> bool {
         match self {
             Self::Put(own, written) => own == key && value == Some(written),

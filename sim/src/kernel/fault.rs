@@ -1,5 +1,5 @@
-//! The interface through which the kernel runs faults, and the parameters of faults that the kernel interprets. The
-//! faults themselves are in [`fault`](crate::fault).
+//! The interface through which the kernel runs faults. Also defines the fault parameters that the kernel interprets.
+//! The faults themselves are in [`fault`](crate::fault).
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,18 +14,18 @@ use super::{CheckOutcome, World};
 /// Gossip address of all impostors.
 pub(crate) const IMPOSTOR: ([u8; 4], u16) = ([192, 0, 2, 7], 8301);
 
-/// A fault.
+/// A fault that can be injected into a simulated cluster.
 pub trait Fault: fmt::Debug + Send + Sync {
-    /// Returns the fault's name in summaries.
+    /// Returns the name shown for the fault in summaries.
     fn name(&self) -> &'static str;
 
-    /// Begins the fault, and schedules its end.
+    /// Starts the fault and schedules its end.
     ///
     /// # Errors
-    /// If that shows a violation.
+    /// Returns a description of the violation if starting the fault reveals one.
     fn begin(&self, world: &mut World) -> CheckOutcome;
 
-    /// Returns whether the cluster goes on as if nothing had happened: nobody is taken for failed.
+    /// Returns whether the fault is mild, which means that the cluster keeps working and no member is declared failed.
     fn is_mild(&self) -> bool {
         false
     }
@@ -37,29 +37,29 @@ pub trait Fault: fmt::Debug + Send + Sync {
         false
     }
 
-    /// Returns the numbers of the hosts that the fault names.
+    /// Returns the numbers of the hosts that the fault refers to explicitly.
     fn hosts(&self) -> Vec<usize> {
         Vec::new()
     }
 
-    /// Returns the fault as it stands in a plan's JSON. Only those of [`KINDS`](crate::fault::KINDS) can be read again.
+    /// Returns the fault's JSON form in a plan. Only faults in [`KINDS`](crate::fault::KINDS) can be read back.
     fn to_json(&self) -> Value {
         Value::String(self.name().to_owned())
     }
 }
 
-/// A fault, and when it begins.
+/// A fault and its start time.
 #[derive(Clone, Debug, Serialize)]
 pub struct ScheduledFault {
-    /// Start time, in milliseconds after the world began.
+    /// Start time, in milliseconds since the start of the run.
     pub at_ms: u64,
-    /// The fault.
+    /// The fault to inject.
     #[serde(serialize_with = "to_json")]
     pub fault: Arc<dyn Fault>,
 }
 
 impl ScheduledFault {
-    /// Schedules a fault.
+    /// Creates a fault that starts at `at_ms`.
     pub fn new(at_ms: u64, fault: impl Fault + 'static) -> Self {
         Self { at_ms, fault: Arc::new(fault) }
     }
@@ -75,15 +75,15 @@ fn to_json<S: Serializer>(fault: &Arc<dyn Fault>, serializer: S) -> Result<S::Ok
     fault.to_json().serialize(serializer)
 }
 
-/// Host that a fault hits. Roles are resolved when the fault begins.
+/// The host that a fault affects. A role such as `Leader` is resolved to a host when the fault starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Target {
-    /// Host with this number.
+    /// The host with this number.
     Host(usize),
-    /// The leader of the highest term, or a random host if there is none.
+    /// The leader with the highest term, or a random host if there is no leader.
     Leader,
-    /// A random host that does not lead.
+    /// A random host that is not the leader.
     Follower,
 }
 
@@ -96,29 +96,29 @@ impl Target {
     }
 }
 
-/// How an agent returns after it has left.
+/// Whether and how an agent rejoins after it has left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Return {
-    /// With all its data.
+    /// The agent rejoins with all its data.
     Same,
-    /// With an empty disk, as another agent.
+    /// The agent rejoins with an empty disk, as a new agent.
     Wiped,
-    /// Never.
+    /// The agent never rejoins.
     Never,
-    /// Never: it dies while it leaves, and somebody removes it by force.
+    /// The agent crashes while leaving, is removed with force-leave, and never rejoins.
     Dies,
 }
 
-/// The part of a log that reads as zeros.
+/// The part of a log that is overwritten with zeros.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LogPart {
-    /// The last half of what is used.
+    /// The last half of the written data.
     Half,
-    /// The last tenth of what is used.
+    /// The last tenth of the written data.
     Tenth,
-    /// The last segment, and a part of the one before.
+    /// The last segment and part of the previous segment.
     TwoSegments,
 }
 

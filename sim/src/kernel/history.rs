@@ -1,5 +1,5 @@
-//! History of operations on keys: the clients' requests and the responses, with times on the world's clock. Some checkers
-//! use nothing else.
+//! The history of key-value operations: the clients' requests and responses, with their simulated times. Some checkers
+//! rely only on this history.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use lictor_core::api::kv::{self, PutMode, Request};
@@ -12,22 +12,23 @@ use crate::event_log::response::response;
 pub(crate) use crate::event_log::writer_of;
 use crate::stats::Stats;
 
-/// Index of an operation in the history. It is also the beginning of the value that it writes. So values are unique, and
-/// identify their writer.
+/// The index of an operation in the history. A written value starts with this index, so values are unique and identify
+/// their writer.
 pub(crate) type OpId = usize;
 
-/// An operation.
+/// A key-value operation in the history.
 #[derive(Clone, Debug)]
 pub(crate) struct Op {
     pub(crate) client: usize,
     pub(crate) host: usize,
-    /// Run of the host that received it.
+    /// The process generation of the agent that received the operation.
     pub(crate) generation: u64,
     pub(crate) request: Request,
     pub(crate) invoked: Instant,
-    /// When the agent received the call, or `None` if a view answered or nothing has yet.
+    /// The time at which the agent received the call. `None` if the call has not arrived yet, or if the published view
+    /// answered it.
     pub(crate) fed: Option<Instant>,
-    /// Highest index that any client had received when the operation began.
+    /// The highest index that any client had received before the operation began.
     pub(crate) floor: Index,
     pub(crate) end: Option<(Instant, Outcome)>,
 }
@@ -35,12 +36,12 @@ pub(crate) struct Op {
 /// How an operation ended for its client.
 #[derive(Clone, Debug)]
 pub enum Outcome {
-    /// With a response.
+    /// The client received a response.
     Answer(Response),
-    /// With an error that guarantees that the operation never takes place.
+    /// The client received a definite error, which guarantees that the operation will never take effect.
     Refused(Error),
-    /// With an error, a broken connection, or the client's timeout. A write may take place at any time from its
-    /// invocation on, or never.
+    /// The call ended with an ambiguous error, a broken connection or a client timeout. A write may take effect at any
+    /// time after its invocation, or never.
     Unknown(&'static str),
 }
 
@@ -54,12 +55,12 @@ impl Op {
         read_options(&self.request).is_none()
     }
 
-    /// Returns whether it is a write that was acknowledged.
+    /// Returns whether the operation is an acknowledged write.
     pub(crate) fn has_written(&self) -> bool {
         matches!(self.end, Some((_, Outcome::Answer(Response::Done(true)))))
     }
 
-    /// Returns whether the response concerns this key.
+    /// Returns whether the operation reads or writes this key.
     pub(crate) fn concerns(&self, key: &[u8]) -> bool {
         concerns(&self.request, key)
     }
@@ -93,7 +94,7 @@ pub(crate) fn read_options(request: &Request) -> Option<&lictor_core::api::ReadO
     }
 }
 
-/// Returns what an error implies about a write.
+/// Converts the error of a write into an outcome: the write was either definitely refused, or its effect is unknown.
 pub(crate) fn outcome_of_error(error: Error) -> Outcome {
     match error {
         Error::LeadershipLost => Outcome::Unknown("leadership lost"),
@@ -104,7 +105,7 @@ pub(crate) fn outcome_of_error(error: Error) -> Outcome {
     }
 }
 
-/// Returns a value that only this operation writes, padded to a size.
+/// Returns a value that is unique to operation `op`, padded to `size` bytes.
 pub(crate) fn value_of(op: OpId, size: usize) -> Bytes {
     let mut value = BytesMut::with_capacity(size.max(8));
     value.put_u64_le(op as u64);
@@ -139,7 +140,7 @@ pub(crate) fn describe_outcome(outcome: &Outcome) -> String {
 }
 
 impl Stats {
-    /// Counts an operation that is complete at this time.
+    /// Counts an operation that completed at time `now`.
     pub(crate) fn count(&mut self, op: &Op, now: Instant, outcome: &Outcome) {
         if let Outcome::Answer(Response::Done(true)) = outcome {
             self.longest_write = self.longest_write.max(now.since(op.invoked));
@@ -154,7 +155,7 @@ impl Stats {
     }
 }
 
-/// Returns the row of an operation in [`Stats::operations`](field@Stats::operations).
+/// Returns the row of [`Stats::operations`](field@Stats::operations) in which an operation is counted.
 fn kind(op: &Op) -> usize {
     match &op.request {
         Request::Put { mode: PutMode::Cas(_), .. } => 1,

@@ -1,5 +1,5 @@
-//! Records who holds each lease and each lock, as events that last. An event is added when the hold begins, and its end
-//! is updated as the run goes on.
+//! Records the holders of leases and locks as events with a duration. An event is added when a lease or lock is
+//! acquired, and its end time is updated as the run continues.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +10,14 @@ use lictor_core::time::Instant;
 use super::World;
 use crate::event_log::{HELD_BY, Kind, Level, name};
 
-/// What the recorder remembers about leases and locks.
+/// The event recorder's state for leases and locks.
 #[derive(Debug, Default)]
 pub(super) struct Holders {
-    /// The place of each host's latest lease among the events.
+    /// For each host, the index of the event for the host's latest lease.
     leases: BTreeMap<usize, usize>,
-    /// The session that holds each locked key, and the place of its event.
+    /// The session that holds each locked key, and the index of the lock's event.
     locks: BTreeMap<Bytes, (SessionId, usize)>,
-    /// The last entry whose changes of locks are recorded.
+    /// The last log entry whose lock changes have been recorded.
     observed: Index,
     /// The client that created each session.
     pub(super) owners: BTreeMap<SessionId, String>,
@@ -46,7 +46,7 @@ impl World {
         }
     }
 
-    /// Records that a host's clock runs at its present rate from now on.
+    /// Records a change in the rate of a host's clock.
     pub(super) fn log_clock(&mut self, host: usize, drift_ppm: i32) {
         if self.records(Level::All) {
             self.log(Kind::Clock { drift_ppm }, &format!("the clock of {} drifts by {drift_ppm} ppm", name(host)));
@@ -54,7 +54,7 @@ impl World {
         }
     }
 
-    /// Records the locks that were acquired or lost in the entries which were committed since the last call.
+    /// Records the locks that were acquired or lost. Processes the entries that were committed since the last call.
     pub(super) fn log_locks(&mut self) {
         let (Some(recorder), model) = (&mut self.recorder, &self.record.model) else { return };
         let after = std::mem::replace(&mut recorder.holders.observed, model.applied());

@@ -1,4 +1,4 @@
-//! A host: an agent, its clock, its disk, and its pending inputs.
+//! A simulated host, which consists of an agent, its clock, its disk and its pending inputs.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -18,29 +18,29 @@ use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 use lictor_core::wal;
 
-use super::abroad;
 use super::clock::Clock;
 use super::disk::Disk;
 use super::fault::Return;
 use super::log_marks::LogMarks;
 use super::oracle::raft::mirror::Persisted;
 use super::plan::{HostPlan, Plan, SnapshotPlan};
+use super::remote;
 use super::rng::{RngExt as _, Stream, stream};
 
-/// Prefix of the IDs of services that are defined in files.
+/// ID prefix of the services that are defined in configuration files.
 pub(crate) const FROM_FILE: &str = "file-";
 
-/// A host.
+/// A simulated machine that runs one agent.
 #[derive(Debug)]
 pub(crate) struct Host {
     pub(crate) plan: HostPlan,
-    /// Number of its datacenter.
+    /// Number of the host's datacenter.
     datacenter: usize,
-    /// Group of hosts whose raft log it shares. Only a directed test has more than one.
+    /// The group of hosts that share this host's raft log. Only a directed test has more than one group.
     pub(crate) group: usize,
-    /// Number of its server. It changes when the disk is wiped.
+    /// Number of the server on this host, which changes when the disk is wiped.
     pub(crate) server: usize,
-    /// Newest version of the protocol that any build of this server has known.
+    /// The highest protocol version that this server has ever supported, across all builds that it has run.
     pub(crate) has_known: Protocol,
     pub(crate) config: Config,
     pub(crate) clock: Clock,
@@ -49,11 +49,12 @@ pub(crate) struct Host {
     pub(crate) disk_rng: Rng,
     /// The agent, or `None` while the host is down.
     pub(crate) agent: Option<Agent>,
-    /// View that the agent published last.
+    /// The view that the agent last published.
     pub(crate) view: Option<std::sync::Arc<View>>,
-    /// Whether the agent led after its last step.
+    /// Whether the agent was the leader after its last step.
     pub(super) leads: bool,
-    /// Number of starts. Events for an earlier run are dropped.
+    /// The process generation, which counts how often the agent has started. Events for an earlier generation are
+    /// dropped.
     pub(crate) generation: u64,
     /// Inputs for the next step of the agent.
     pub(crate) inbox: Vec<Input>,
@@ -63,66 +64,87 @@ pub(crate) struct Host {
     pub(crate) is_scheduled: bool,
     /// Earliest scheduled wake-up.
     pub(crate) armed: Instant,
-    /// Time of the last step without an input, and how many there were at that time.
+    /// The time of the agent's last idle step, and the number of idle steps at that instant. An idle step is a step
+    /// without input.
     pub(super) idle_steps: (Instant, u32),
-    /// End of the pause, in which nothing runs.
+    /// End of the current pause, during which nothing runs on the host.
     pub(crate) paused_until: Instant,
-    /// End of the stall, in which the agent's thread does not run.
+    /// End of the current stall, during which the agent's thread does not run.
     pub(crate) stalled_until: Instant,
-    /// Slowdown factor of the disk for the log.
+    /// Disk slowdown factor for log writes.
     pub(crate) disk_factor: u32,
-    /// Slowdown factor of the disk for file tasks.
+    /// Disk slowdown factor for file tasks.
     pub(crate) job_factor: u32,
     /// Whether the disk is damaged, so that the agent refuses to start.
     pub(crate) refuses: bool,
-    /// Whether the disk has damage that does no harm.
-    pub(super) is_scarred: bool,
-    /// Names of the snapshot files that the server received from a leader instead of taking them itself.
+    /// Whether the disk has harmless damage, which did not affect the server's state.
+    pub(super) has_harmless_damage: bool,
+    /// The names of the snapshot files that the server received from a leader. Snapshots that the server took itself
+    /// are not included.
     pub(super) received_snapshots: BTreeSet<FileName>,
-    /// What the agent warned of when it last read its disk.
+    /// The warnings from the agent's last recovery from disk.
     pub(super) warnings: Vec<String>,
-    /// Downtime, and how the agent returns, if it was asked to leave.
+    /// Set if the agent was asked to leave. Holds the downtime, and whether and how the agent rejoins.
     pub(crate) leaving: Option<(Duration, Return)>,
     /// Whether the agent has left the pool and must be stopped.
     pub(crate) has_left: bool,
-    /// Whether the host never returns.
+    /// Whether the host has left permanently.
     pub(crate) left_for_good: bool,
-    /// Number of faults by which it is not wanted as a server.
+    /// Number of active faults that decommission this host as a server.
     pub(crate) decommissioned: u32,
-    /// Time on the machine's wall when the world began, in seconds since 1970.
+    /// The host's wall-clock time at the start of the run, in seconds since 1970.
     pub(crate) wall_s: u64,
-    /// What it has done so far.
+    /// Counters of the work that the host has done.
     pub(crate) work: Work,
-    /// Number of changes of its address.
+    /// The host's network traffic within its datacenter.
+    pub(crate) traffic: Traffic,
+    /// Number of times that the host's address has changed.
     moves: u8,
-    /// Writes of the log, in order, for judging damage.
+    /// All log writes, in order. The simulator uses them to predict the effect of disk damage.
     writes: Vec<LoggedWrite>,
-    /// State recovered from the disk when the process stopped, unless the disk has changed since.
+    /// The state that was recovered from the disk after the process stopped, or `None` if the disk has changed since
+    /// then.
     recovered: Option<Recovered>,
-    /// What it does about the mark of its log.
+    /// The agent's updates to its log mark file.
     pub(super) log_marks: LogMarks,
-    /// Whether the log must be set aside before the next start, because its end is lost.
+    /// Whether the log must be set aside before the next start, because its tail was lost.
     pub(crate) is_setting_log_aside: bool,
 }
 
-/// What one host has done so far.
+/// Counters of the work that one host has done.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Work {
-    /// Steps of its agents.
+    /// Agent steps.
     pub(crate) steps: u64,
-    /// Messages and gossip packets that it sent.
+    /// Messages and gossip packets sent.
     pub(crate) messages: u64,
-    /// Groups of writes of its log that were synced.
+    /// Groups of log writes synced.
     pub(crate) syncs: u64,
-    /// File tasks, without the pieces of snapshots.
+    /// File tasks, excluding snapshot chunks.
     pub(crate) file_tasks: u64,
 }
 
-/// Write of the log.
+/// The frames and gossip packets that a host has sent or received.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Traffic {
+    pub(crate) messages: u64,
+    /// The total size of the frames and packets, excluding transport headers.
+    pub(crate) bytes: u64,
+}
+
+impl Traffic {
+    /// Counts one frame or packet.
+    pub(super) fn count(&mut self, message: &[u8]) {
+        self.messages += 1;
+        self.bytes += message.len() as u64;
+    }
+}
+
+/// A record of one log write.
 #[derive(Clone, Debug)]
 struct LoggedWrite {
     seq: WriteSeq,
-    /// Last write that the server knew to be durable then.
+    /// The last write that the server knew was durable at the time of this write.
     confirmed: WriteSeq,
     file: FileName,
     offset: u64,
@@ -135,29 +157,29 @@ impl LoggedWrite {
     }
 }
 
-/// Returns the ID of a server. Servers are numbered from 0 in the order of their creation. At first, hosts and servers
-/// have the same numbers.
+/// Returns a server's ID. Servers are numbered from 0 in order of creation. Initially, each server has the same number
+/// as its host.
 pub(crate) fn peer(server: usize) -> PeerId {
     peer_in(0, server)
 }
 
-/// Returns the ID of a server of one of several datacenters, each of which numbers its own.
+/// Returns the ID of a server in the given datacenter. Each datacenter numbers its servers independently.
 fn peer_in(datacenter: usize, server: usize) -> PeerId {
     PeerId::numbered(((datacenter as u64) << 32) | (server as u64 + 1))
 }
 
-/// Returns the number of the server with this ID in its datacenter.
+/// Returns the number of the server that has this ID. The number is relative to the server's datacenter.
 pub(crate) fn server_of(peer: PeerId) -> usize {
     usize::try_from(peer.0.as_u128() & 0xffff_ffff).expect("the server number should fit in a usize") - 1
 }
 
-/// Returns the address of a host after this many moves.
+/// Returns a host's address after `moves` address changes.
 pub(crate) fn address(host: usize, moves: u8) -> SocketAddr {
     let [high, low] = u16::try_from(host + 1).expect("the host number should fit in a u16").to_be_bytes();
     SocketAddr::from(([10, moves, high, low], 8300))
 }
 
-/// Returns the host to which an address belongs, wherever that host is now. The host need not exist.
+/// Returns the number of the host that this current or former address belongs to. The host may not exist.
 pub(crate) fn host_at(address: SocketAddr) -> Option<usize> {
     match address.ip() {
         IpAddr::V4(ip) => {
@@ -183,7 +205,7 @@ impl Host {
         let expects = plan.pool.as_ref().is_some_and(|pool| pool.expects);
         let bootstraps = !host.client && !host.joins && !expects;
         let mut config = config(plan, number, bootstraps.then_some(members));
-        abroad::settle(&mut config, plan, number);
+        remote::settle(&mut config, plan, number);
         configure(number, &mut config);
         Self {
             config,
@@ -206,7 +228,7 @@ impl Host {
             disk_factor: 1,
             job_factor: 1,
             refuses: false,
-            is_scarred: false,
+            has_harmless_damage: false,
             received_snapshots: BTreeSet::new(),
             warnings: Vec::new(),
             leaving: None,
@@ -215,6 +237,7 @@ impl Host {
             decommissioned: 0,
             wall_s: 1_500_000_000,
             work: Work::default(),
+            traffic: Traffic::default(),
             moves: 0,
             datacenter: plan.datacenter.as_ref().map_or(0, |datacenter| datacenter.number),
             group: 0,
@@ -227,7 +250,7 @@ impl Host {
         }
     }
 
-    /// Records a write of the log.
+    /// Records a log write.
     pub(crate) fn record_write(&mut self, write: &Write) {
         let confirmed = self.agent.as_ref().map_or(WriteSeq(0), |agent| agent.raft().persisted_seq());
         for op in &write.ops {
@@ -244,13 +267,13 @@ impl Host {
         }
     }
 
-    /// Returns whether a byte belongs to a write of the log.
+    /// Returns whether the byte at offset `at` of `file` belongs to a log write.
     pub(crate) fn has_written(&self, file: &str, at: u64) -> bool {
         self.writes.iter().any(|write| write.covers(file, at))
     }
 
-    /// Returns whether the server can know that the write of a byte was durable: by the mark of its log, or by a later
-    /// write that is still on the damaged disk.
+    /// Returns whether the server has evidence that the byte at offset `at` was durable. The evidence is either the
+    /// server's log mark or a later write that survived on the damaged disk.
     pub(crate) fn is_known_durable(&self, damaged: &mut Disk, file: &str, at: u64, mark: Option<LogMark>) -> bool {
         let Some(hit) = self.writes.iter().rev().find(|write| write.covers(file, at)) else { return false };
         let is_there = |write: &LoggedWrite, disk: &mut Disk| {
@@ -271,12 +294,12 @@ impl Host {
         self.paused_until > now
     }
 
-    /// Returns when the agent's thread can run: now, or later.
+    /// Returns the time at which the agent's thread can next run. The result is never before `now`.
     pub(crate) fn runs_at(&self, now: Instant) -> Instant {
         now.max(self.paused_until).max(self.stalled_until)
     }
 
-    /// Reads what a stopped process left on its disk. The result is kept for the next start.
+    /// Reads the state that a stopped process left on its disk. The result is cached for the next start.
     pub(crate) fn read_persisted(&mut self) -> Result<Persisted, Refusal> {
         let recovered = self.read_log()?;
         let persisted = persisted(&recovered);
@@ -289,7 +312,7 @@ impl Host {
         self.recovered = None;
     }
 
-    /// Reads the disk as a new process does.
+    /// Recovers the server's state from disk, as a starting process does.
     fn read_log(&mut self) -> Result<Recovered, Refusal> {
         match recovery::recover_server(&mut self.disk, self.config.id) {
             Err(why) if why.can_rejoin() && self.is_setting_log_aside => {
@@ -300,11 +323,11 @@ impl Host {
         }
     }
 
-    /// Starts a process on the disk. Sometimes the power fails while it repairs its log. The repairs are durable before
-    /// the agent starts.
+    /// Starts an agent process from the data on disk. Sometimes simulates a power loss while the process repairs its
+    /// log. The repairs are durable before the agent starts.
     ///
-    /// Like the production driver, this syncs the directories before the first repair. Recovery relies on the files that
-    /// it lists, and a killed process may have renamed one of them without a sync.
+    /// Like the production driver, this function syncs the directories before the first repair. Recovery relies on the
+    /// directory listing, and a killed process may have renamed a file without syncing the directory.
     pub(crate) fn start(&mut self, now: Instant) -> Result<(), Refusal> {
         let mut recovered = match self.recovered.take() {
             Some(recovered) => recovered,
@@ -319,7 +342,7 @@ impl Host {
             self.disk.lose_power(&mut self.disk_rng);
             recovered = self.read_log()?;
         }
-        // An earlier build refuses what it does not know, and its operator starts the new one.
+        // An older build rejects data that it does not support, so an operator would start the newer build instead.
         self.config.protocol = self.config.protocol.max(recovered.protocol());
         self.has_known = self.has_known.max(self.config.protocol);
         self.disk.sync_directories();
@@ -349,23 +372,23 @@ impl Host {
         self.stalled_until = Instant::ZERO;
     }
 
-    /// Replaces the disk with an empty one. The host becomes another server, which has to join.
+    /// Replaces the disk with an empty one. The host becomes a new server, which must join the cluster.
     pub(crate) fn wipe(&mut self, server: usize) {
         self.disk.wipe();
         self.writes.clear();
         self.recovered = None;
         self.is_setting_log_aside = false;
         self.refuses = false;
-        self.is_scarred = false;
+        self.has_harmless_damage = false;
         (self.server, self.has_known) = (server, Protocol::default());
         self.config.id = peer_in(self.datacenter, server);
         self.config.name = format!("n{}", server + 1);
         self.config.bootstrap = None;
     }
 
-    /// Sets aside what is left of a log that has lost its end, as the production driver does. The host becomes another
-    /// server, which has to join.
-    pub(crate) fn begin_anew(&mut self, server: usize) {
+    /// Sets aside the remains of a log that has lost its tail, as the production driver does. The host becomes a new
+    /// server, which must join the cluster.
+    pub(crate) fn rejoin_as_new_server(&mut self, server: usize) {
         self.is_setting_log_aside = true;
         self.recovered = None;
         self.writes.clear();
@@ -374,35 +397,36 @@ impl Host {
         self.config.bootstrap = None;
     }
 
-    /// Puts a file on the disk of a host that is down, as its operator does.
+    /// Writes a file to a stopped host's disk, as an operator would.
     pub(crate) fn place_file(&mut self, file: &FileOp) {
         self.disk.repair(std::slice::from_ref(file));
         self.disk.sync_repairs(std::slice::from_ref(file));
         self.recovered = None;
     }
 
-    /// Gives the host another address.
+    /// Gives the host a new address.
     pub(crate) fn change_address(&mut self, host: usize) {
         self.moves += 1;
         self.config.address = address(host, self.moves);
         self.config.gossip.address.set_ip(self.config.address.ip());
         let Some(wan) = &mut self.config.wan else { return };
-        if let Some(datacenter) = abroad::datacenter_at(wan.address) {
-            wan.address.set_ip(abroad::outer_ip(datacenter, host, self.moves));
+        if let Some(datacenter) = remote::datacenter_at(wan.address) {
+            wan.address.set_ip(remote::outer_ip(datacenter, host, self.moves));
         }
     }
 
-    /// Returns the address for gossip in the WAN pool or the LAN pool, if the agent is in that pool.
+    /// Returns the agent's gossip address in the WAN pool if `is_wan` is set, and in the LAN pool otherwise. Returns
+    /// `None` if the agent is not in that pool.
     pub(crate) fn address_in_pool(&self, is_wan: bool) -> Option<SocketAddr> {
         if is_wan { self.config.wan.as_ref().map(|wan| wan.address) } else { Some(self.gossip_address()) }
     }
 
-    /// Returns the address for gossip.
+    /// Returns the host's LAN gossip address.
     pub(crate) fn gossip_address(&self) -> SocketAddr {
         self.config.gossip.address
     }
 
-    /// Returns the address for peers.
+    /// Returns the host's address for RPC and raft.
     pub(crate) fn address(&self) -> SocketAddr {
         self.config.address
     }
@@ -449,7 +473,7 @@ impl Files for Disk {
     }
 }
 
-/// Returns small sizes, so that segments fill up and disks run full within a short run.
+/// Returns log options with small sizes, so that segments and disks fill up within a short run.
 fn log_options(plan: &Plan) -> wal::Options {
     let segment_bytes = plan.snapshots.as_ref().map_or(64 << 10, |snapshots| snapshots.segment_bytes);
     wal::Options {
@@ -481,7 +505,8 @@ fn config(plan: &Plan, number: usize, bootstrap: Option<Configuration>) -> Confi
     }
 }
 
-/// Returns this many services with fifty different names, as defined in a file.
+/// Returns `count` service definitions, as if they came from a configuration file. The services have at most 50
+/// distinct names.
 fn definitions(count: usize) -> Definitions {
     let ttl = Duration::from_secs(3_600);
     let service = |number: usize| ServiceDefinition {
@@ -494,8 +519,8 @@ fn definitions(count: usize) -> Definitions {
     Definitions { services: (0..count).map(service).collect(), checks: Vec::new() }
 }
 
-/// Returns an agent's gossip configuration, with shorter intervals. The agent joins through all servers, which may
-/// include itself.
+/// Returns an agent's gossip configuration, with shortened intervals. The join list contains all servers, which may
+/// include the agent itself.
 fn gossip(plan: &Plan, number: usize) -> config::Gossip {
     let mut gossip = config::Gossip::new(pool_address(number), "dc1");
     let Some(pool) = &plan.pool else { return gossip };
@@ -514,7 +539,7 @@ fn gossip(plan: &Plan, number: usize) -> config::Gossip {
     gossip
 }
 
-/// Returns the name of a host, wherever it is.
+/// Returns a host's DNS name, which stays valid if its address changes.
 fn host_name(host: usize) -> String {
     format!("host-{host}")
 }
@@ -524,25 +549,26 @@ pub(crate) fn host_named(name: &str) -> Option<usize> {
     name.strip_prefix("host-")?.parse().ok()
 }
 
-/// Returns the gossip address of a host that has not moved.
+/// Returns a host's initial gossip address.
 fn pool_address(host: usize) -> SocketAddr {
     SocketAddr::new(address(host, 0).ip(), 8301)
 }
 
-/// Returns an agent's limits, the drawn ones included.
+/// Returns an agent's limits, including the plan's overrides.
 fn limits(plan: &Plan) -> config::Limits {
-    let mut limits = config::Limits::default();
+    let offload_rows = plan.limits.as_ref().and_then(|drawn| drawn.offload_rows).or(Some(lictor_core::api::LONG));
+    let mut limits = config::Limits { offload_rows, ..config::Limits::default() };
     if let Some(drawn) = &plan.limits {
         limits.tombstone_ttl = Duration::from_millis(drawn.tombstone_ttl_ms);
         if let Some(large_change) = drawn.large_change {
-            // One row at a time, so that what is left to be written meets every kind of request.
+            // Sweep one row at a time, so that every kind of request encounters a partially applied change.
             (limits.large_change, limits.sweep_rows) = (large_change, 1);
         }
     }
     limits
 }
 
-/// Returns raft's options, with the drawn limits.
+/// Returns the raft options, including the plan's limits.
 fn raft_options(plan: &Plan) -> lictor_core::raft::Options {
     let mut options = lictor_core::raft::Options::with_multiplier(plan.raft_multiplier);
     options.rare_choices = plan.rare_choices;

@@ -1,6 +1,8 @@
-//! Watches that every agent renews the [mark of its log](lictor_core::recovery) soon after its writes are durable. What it acknowledged
-//! before can then not be lost without a trace, whatever its disk loses. No mark names a write that is not durable, and
-//! none costs the disk a sync that tells nothing new.
+//! Checks that every agent updates its [log mark](lictor_core::recovery) soon after a write becomes durable. The log
+//! mark is a file that records the last durable write. With the mark, an agent can detect the loss of acknowledged
+//! writes, no matter which data the disk loses.
+//!
+//! A mark must never refer to a write that is not durable, and must never be rewritten with the same contents.
 
 use std::collections::VecDeque;
 
@@ -15,40 +17,43 @@ use super::{CheckOutcome, World};
 use crate::event_log::name;
 use crate::{require, violation};
 
-/// Longest time after which a durable write is covered by a mark that is at least on its way to the disk.
-const LATEST: Duration = Duration::from_millis(100);
+/// The time limit for updating the log mark. Once a write is durable, the agent must submit a mark that covers the
+/// write within this time.
+const MAX_MARK_DELAY: Duration = Duration::from_millis(100);
 
-/// Time that an agent may wait after a mark found no space.
-const NO_ROOM: Duration = Duration::from_secs(1);
+/// How long an agent may wait before retrying, if a full disk prevented it from writing the log mark.
+const FULL_DISK_GRACE: Duration = Duration::from_secs(1);
 
-/// What one agent has done about the mark of its log since it started.
+/// The state of one agent's log mark updates since the agent started.
 #[derive(Debug, Default)]
 pub(super) struct LogMarks {
-    /// Writes that it knows to be durable and that no mark covers, with the time when it learned so.
+    /// The durable writes that no mark covers yet. Each entry includes the time at which the agent learned that the
+    /// write was durable.
     unmarked: VecDeque<(WriteSeq, Instant)>,
-    /// Marks on their way to the disk.
+    /// Marks that are being written.
     pending: VecDeque<(JobId, LogMark)>,
     /// The last mark that has reached the disk.
     on_disk: Option<LogMark>,
-    /// Last write that is durable.
+    /// The last durable write.
     durable: WriteSeq,
-    /// Time from which on the next mark is due: a slow or a full disk held the last one up.
-    excused_until: Instant,
+    /// The end of the grace period. Time before this point does not count toward the delay of the next mark. A slow or
+    /// full disk extends the grace period, because it delays the previous mark.
+    grace_until: Instant,
 }
 
 impl LogMarks {
-    /// Records what was durable when the agent started.
+    /// Resets the state when the agent starts. `durable` is the last durable write.
     pub(super) fn start(&mut self, durable: WriteSeq) {
         *self = Self { durable, ..Self::default() };
     }
 
-    /// Records that the agent learns that a write is durable.
+    /// Records that the agent has learned that a write is durable.
     pub(super) fn persisted(&mut self, now: Instant, seq: WriteSeq) {
         self.durable = seq;
         self.unmarked.push_back((seq, now));
     }
 
-    /// Records a file task, which may renew the mark.
+    /// Records the start of a file task, and checks any mark that it writes.
     pub(super) fn begin(&mut self, job: &Job) -> CheckOutcome {
         for op in &job.ops {
             let FileOp::Write { file, bytes, .. } = op else { continue };
@@ -81,39 +86,42 @@ impl LogMarks {
         Ok(())
     }
 
-    /// Records the end of a file task, of which the agent learns now, or once it runs again.
+    /// Records the end of a file task. `now` is the time at which the agent learns the result. A paused agent learns
+    /// the result late.
     pub(super) fn end(&mut self, now: Instant, id: JobId, outcome: JobOutcome) {
         let Some((_, marked)) = self.pending.pop_front_if(|(job, _)| *job == id) else { return };
-        // One mark is written at a time. What became durable during a slow one gets the next.
-        self.excused_until = now;
+        // Only one mark is written at a time, so writes that became durable during a slow mark write must wait for the
+        // next mark.
+        self.grace_until = now;
         self.on_disk = (outcome == JobOutcome::Done).then_some(marked);
         match outcome {
             JobOutcome::Done => self.unmarked.retain(|(seq, _)| *seq > marked.extent.seq),
-            JobOutcome::NoRoom => self.excused_until = now + NO_ROOM,
+            JobOutcome::NoRoom => self.grace_until = now + FULL_DISK_GRACE,
         }
     }
 
-    /// Returns the first write that the mark should cover, if the agent has run since this time and has `latest` for it.
+    /// Returns the first write whose mark is overdue. The agent has been running since `runs_since`. `latest` is the
+    /// time limit for writing a mark.
     fn overdue(&self, now: Instant, runs_since: Instant, latest: Duration) -> Option<WriteSeq> {
-        let since = self.excused_until.max(runs_since);
+        let since = self.grace_until.max(runs_since);
         let (seq, at) = self.unmarked.front().filter(|_| self.pending.is_empty())?;
         ((*at).max(since) + latest < now).then_some(*seq)
     }
 }
 
 impl World {
-    /// Checks that the mark of a host's log is not far behind. To be called before its process stops, too.
+    /// Checks that a host's log mark is not overdue. This must also be called before the host's process stops.
     pub(super) fn check_log_mark(&self, host: usize) -> CheckOutcome {
         let target = &self.hosts[host];
-        // An agent can only go by its own clock.
-        let latest = target.clock.lasts(LATEST).max(LATEST);
+        // An agent can measure time only with its own clock.
+        let latest = target.clock.lasts(MAX_MARK_DELAY).max(MAX_MARK_DELAY);
         let overdue = target.log_marks.overdue(self.now, target.paused_until.max(target.stalled_until), latest);
         match overdue.filter(|_| target.agent.is_some()) {
             Some(seq) => Err(violation!(
                 "disk/mark-renewed",
                 [Server(target.server), Disk],
-                "{} has not recorded write {seq} in its log mark file more than {LATEST:?} after the write became \
-                 durable, so a loss of that write would go undetected",
+                "{} has still not recorded write {seq} in its log mark file, although the write has been durable for \
+                 more than {MAX_MARK_DELAY:?}. A loss of that write would go undetected",
                 name(target.server)
             )),
             None => Ok(()),

@@ -1,8 +1,8 @@
-//! All servers lose the ends of their logs at once. Each joins its cluster again, which is none any more, until an operator has the one go
-//! on whose log reaches furthest.
+//! Simulates all servers losing the tails of their logs at the same time. Each server tries to rejoin as a new server,
+//! but no cluster is left to join. An operator then recovers the cluster from the server with the most up-to-date log.
 //!
-//! That one lacks nothing that was committed: the simulator could not demand anything of a cluster that has lost acknowledged writes. It
-//! misses the last write of its log all the same, which had only its term in it.
+//! The chosen server keeps all committed entries, because the simulator cannot verify a cluster that has lost
+//! acknowledged writes. The server still loses its last log write, but that write contained only the server's term.
 
 use lictor_core::file::FileOp;
 use lictor_core::raft::{Configuration, Position, Server};
@@ -21,7 +21,8 @@ use crate::event_log::name;
 use crate::{require, violation};
 
 impl World {
-    /// Takes power from all machines, and from all members the end of their logs. An operator recovers the cluster.
+    /// Cuts the power of all hosts and destroys the tail of every raft member's log. An operator then recovers the
+    /// cluster.
     pub(crate) fn lose_ends(&mut self, damage: &dyn Damage, down: Duration) -> CheckOutcome {
         let Some(members) = self.undisputed_members().filter(|members| members.servers.len() > 1) else {
             self.stats.damage.skipped += 1;
@@ -36,7 +37,7 @@ impl World {
                 let target = &mut self.hosts[host];
                 let intact = target.disk.clone();
                 damage.inflict(&mut target.disk, &mut target.disk_rng);
-                // A log without its beginning is no shorter log.
+                // Undo damage that removes the start of the log, because that is not a lost tail.
                 if matches!(recover(&mut target.disk), Err(why) if !why.can_rejoin()) {
                     target.disk = intact;
                 }
@@ -54,19 +55,20 @@ impl World {
             self.stop_for_good(host)?;
             self.stats.damage.rejoined += 1;
             let server = self.new_server(host);
-            self.hosts[host].begin_anew(server);
+            self.hosts[host].rejoin_as_new_server(server);
         }
-        // They start as new servers, and wait in vain.
+        // The hosts start as new servers and wait for a cluster that no longer exists.
         for host in 0..self.hosts.len() {
             self.start_host(host)?;
         }
         for host in 0..self.hosts.len() {
             self.stop_host(host, false)?;
         }
-        self.go_on_alone(longest, last)
+        self.recover_as_only_server(longest, last)
     }
 
-    /// Returns the host whose log reaches furthest, as operators find it, and the end of that log.
+    /// Returns the host with the most up-to-date log, and the last position in that log. An operator would choose this
+    /// host for the recovery.
     fn longest_log(&mut self, hosts: &[usize]) -> Result<(usize, Position), String> {
         let mut longest = None;
         for host in hosts {
@@ -81,7 +83,8 @@ impl World {
         longest.ok_or_else(|| violation!("raft/members-known", [], "the raft configuration has no servers"))
     }
 
-    /// Has the mark of a log say that there was one write more, unless the log has already lost its end. Returns where the log ends.
+    /// Advances a host's log mark by one write, so that recovery reports a lost log tail. Leaves the mark unchanged if
+    /// the tail is already lost. Returns the last position in the log.
     fn lose_last_write(&mut self, host: usize) -> Result<Position, String> {
         let disk = &mut self.hosts[host].disk;
         if let Err(Failure::LogLost { last, .. }) = recover(disk) {
@@ -108,8 +111,9 @@ impl World {
         }
     }
 
-    /// Has a server go on alone with what is left of its log, which ends at `last`.
-    fn go_on_alone(&mut self, host: usize, last: Position) -> CheckOutcome {
+    /// Recovers a single-server cluster from the host's remaining log entries. `last` is the position of the last
+    /// remaining entry.
+    fn recover_as_only_server(&mut self, host: usize, last: Position) -> CheckOutcome {
         let target = &mut self.hosts[host];
         let (id, address, server) = (target.config.id, target.address(), target.server);
         let list = json!([{ "id": id.0, "address": address }]).to_string().into();
@@ -134,7 +138,7 @@ impl World {
         log_event!(
             self,
             Kind::Members,
-            "{host} continues as the only server, {server} (last log entry {last})",
+            "{host} continues as server {server}, the only server in the cluster (last log entry {last})",
             host = name(host),
             server = name(server)
         );

@@ -1,10 +1,11 @@
-//! The kernel: virtual time with one heap of events, hosts with their clocks and disks, the network between them, and
-//! the calls of clients. It knows neither what the clients want nor what must hold: [workloads](crate::workload) and
-//! [checkers](crate::check) are plugged in.
+//! The simulator's kernel: virtual time with a single event heap, hosts with their clocks and disks, the network
+//! between them, and client calls.
 //!
-//! The world is plain data, and advances only by [`World::step`].
+//! The kernel does not generate client requests, and checks only a few properties itself. [Workloads](crate::workload)
+//! generate the requests, and [checkers](crate::check) verify the other properties.
+//!
+//! The world is plain data and advances only through [`World::step`].
 
-pub(crate) mod abroad;
 mod agents;
 pub(crate) mod aims;
 mod calls;
@@ -30,6 +31,7 @@ pub mod plan;
 mod power;
 pub(crate) mod record;
 mod recorder;
+pub(crate) mod remote;
 pub(crate) mod rng;
 mod shared;
 pub(crate) mod trace;
@@ -51,7 +53,6 @@ use lictor_core::time::{Duration, Instant};
 
 use crate::event_log::{Kind, Level};
 use crate::stats::Stats;
-use abroad::{Abroad, Parcel};
 use aims::Aim;
 use calls::Calls;
 pub use calls::{Answer, Ask, OpenCall};
@@ -62,7 +63,8 @@ use packets::Packet;
 use plan::Plan;
 use record::Record;
 use recorder::Recorder;
-pub(crate) use recorder::{FOR_GOOD, log_event, log_fault};
+pub(crate) use recorder::{PERMANENT, log_event, log_fault};
+use remote::{Parcel, RemoteLink};
 use rng::{Stream, stream};
 use trace::{Mark, Trace};
 use workload::Workload;
@@ -72,11 +74,11 @@ use workload::Workload;
 enum Event {
     /// An agent processes its inbox.
     Run { host: usize, generation: u64 },
-    /// The timeout of an agent runs out.
+    /// An agent's timeout expires.
     Wake { host: usize, generation: u64 },
     /// A frame arrives.
     Deliver { from: usize, to: usize, frame: Bytes },
-    /// Something arrives from another datacenter.
+    /// A parcel arrives from another datacenter.
     Parcel(usize, Box<Parcel>),
     /// A gossip packet arrives.
     Packet { from: usize, to: usize, packet: Packet },
@@ -86,17 +88,17 @@ enum Event {
     Disconnected { host: usize, generation: u64, to: SocketAddr, unsent: Option<SentCall> },
     /// A disk has synced a group of writes.
     Synced { host: usize, generation: u64 },
-    /// A disk has reserved space, or refused to.
+    /// A disk has granted or refused a space reservation.
     Reserved { host: usize, generation: u64, file: FileName, size: u64, granted: bool },
-    /// A disk has completed a file task, or found no space for it.
+    /// A disk has completed a file task, or failed it for lack of space.
     FileTaskDone { host: usize, generation: u64 },
-    /// A workload's timer runs out.
+    /// A workload's timer expires.
     Timer { workload: usize, timer: u64 },
-    /// A client's timeout runs out.
+    /// A client's timeout expires.
     CallTimeout(CallId),
-    /// A fault of the plan begins.
+    /// One of the plan's faults begins.
     Fault(usize),
-    /// Something that a fault has scheduled, mostly its end.
+    /// A fault's scheduled action runs. Most actions end the fault that scheduled them.
     Action(Action),
     /// All faults end.
     Heal,
@@ -106,7 +108,7 @@ enum Event {
     ConvergenceCheck,
 }
 
-/// Change of the world that a fault has scheduled.
+/// A change to the world that a fault has scheduled.
 struct Action {
     name: String,
     change: Box<dyn FnOnce(&mut World) -> CheckOutcome + Send>,
@@ -118,25 +120,25 @@ impl fmt::Debug for Action {
     }
 }
 
-/// Time of an event and, to order events at the same time, its number. The last part is the event's index: events are
-/// large, and a heap moves its elements.
+/// A heap entry: the event's time, a sequence number that breaks ties, and the event's index in `events`. Events are
+/// stored outside the heap because they are large and a heap moves its elements.
 type Scheduled = Reverse<(Instant, u64, usize)>;
 
 /// Phase of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Faults happen.
+    /// The fault phase, in which faults are injected.
     Faults,
-    /// Liveness phase: there are no faults since this time.
+    /// The liveness phase, in which there are no faults and the cluster must make progress.
     Liveness {
-        /// End of the last fault.
+        /// The time at which the last fault ended.
         since: Instant,
     },
     /// Clients have stopped, and each server must accept a write.
     Probing {
-        /// Begin of this phase.
+        /// The time at which this phase started.
         since: Instant,
-        /// Number of servers that have not accepted one.
+        /// Number of servers that have not yet accepted a write.
         left: usize,
     },
     /// All servers must converge.
@@ -148,7 +150,7 @@ pub enum Phase {
     Over,
 }
 
-/// The world: all hosts, the network between them, and what is scheduled.
+/// The simulated world: all hosts, the network between them, and the scheduled events.
 #[derive(Debug)]
 pub struct World {
     pub(crate) plan: Plan,
@@ -159,48 +161,50 @@ pub struct World {
     /// Free indexes in `events`.
     free: Vec<usize>,
     pub(crate) hosts: Vec<Host>,
-    /// Host of each server, past or present.
+    /// The host of each current or former server.
     pub(crate) host_of: Vec<usize>,
     pub(crate) net: Net,
     pub(crate) fault_rng: Rng,
     phase: Phase,
     calls: Calls,
-    /// Network to other datacenters, if there are any.
-    abroad: Option<Abroad>,
-    /// Workloads, each absent while it runs.
+    /// The connection to other datacenters, if there are any.
+    remote: Option<RemoteLink>,
+    /// The workloads. Each is taken out of its slot while it runs.
     workloads: Vec<Option<Box<dyn Workload>>>,
     /// Names of the workloads.
     names: Vec<&'static str>,
-    /// Number of the workload that runs.
+    /// Index of the workload that is currently running.
     running: Option<usize>,
-    /// Checkers, each absent while it runs.
+    /// The checkers. Each is taken out of its slot while it runs.
     checkers: Vec<Option<Box<dyn Checker>>>,
-    /// Time after the last write at which each checker was last content.
+    /// For each checker, the time at which its convergence check last passed. The time is measured from the last write.
     content_after: Vec<Duration>,
-    /// Strikes that wait for their moment.
+    /// Faults that are waiting for their trigger.
     pub(crate) aims: Vec<Aim>,
-    /// Whether an operator manages the members, in place of the agents.
+    /// Whether an operator manages the membership instead of the agents.
     pub(crate) is_operated: bool,
-    /// Live voters that an operator may yet remove, and until when.
+    /// The live voters that an operator may still remove. Each voter maps to the latest time at which its removal can
+    /// take effect.
     pub(crate) removing: BTreeMap<usize, Instant>,
     pub(crate) record: Record,
-    /// Who found the violation that ends the run.
+    /// The name of the checker or workload that ended the run by finding a violation.
     finder: Option<&'static str>,
     pub(crate) trace: Trace,
     pub(crate) stats: Stats,
     /// Event log, if it was requested.
     recorder: Option<Recorder>,
-    /// Time since which no running server leads, if none does.
+    /// The start of the current period without a running leader, or `None` if there is a leader.
     leaderless_since: Option<Instant>,
     disturbances: calm::Disturbances,
     /// State of a directed test, if one controls this world.
     pub(crate) directed: Option<Box<directed::Directed>>,
-    /// Group of hosts that `record`, `checkers` and `host_of` belong to. Always 0 unless the world is directed.
+    /// The active host group. The fields `record`, `checkers` and `host_of` belong to this group. Always 0, except in
+    /// directed tests.
     group: usize,
 }
 
 impl World {
-    /// Returns the world of a plan before its first event.
+    /// Creates the world for a plan, in its state before the first event.
     pub(crate) fn new(
         plan: &Plan,
         level: Option<Level>,
@@ -222,7 +226,7 @@ impl World {
             fault_rng: stream(seed, Stream::Faults),
             phase: Phase::Faults,
             calls: Calls::default(),
-            abroad: Abroad::new(plan),
+            remote: RemoteLink::new(plan),
             names: workloads.iter().map(|workload| workload.name()).collect(),
             workloads: workloads.into_iter().map(Some).collect(),
             running: None,
@@ -269,7 +273,7 @@ impl World {
         self.phase
     }
 
-    /// Returns whether clients are at work: from the beginning until the servers are probed.
+    /// Returns whether clients are active. Clients stop when the probing phase starts.
     #[must_use]
     pub fn has_clients(&self) -> bool {
         matches!(self.phase, Phase::Faults | Phase::Liveness { .. })
@@ -293,29 +297,29 @@ impl World {
         hosts.filter_map(|(number, host)| Some((number, host.agent.as_ref()?)))
     }
 
-    /// Returns the host of the leader with the highest term, if there is one.
+    /// Returns the host of the leader with the highest term, if there is a leader.
     #[must_use]
     pub fn leader(&self) -> Option<usize> {
         self.record.raft.leader().map(|server| self.host_of[server])
     }
 
-    /// Returns the number of this datacenter, from 0.
+    /// Returns this datacenter's zero-based number.
     pub(crate) fn datacenter_number(&self) -> usize {
         self.plan.datacenter.as_ref().map_or(0, |place| place.number)
     }
 
-    /// Returns whether this is the first datacenter, which keeps the tokens.
+    /// Returns whether this is the primary datacenter, which stores the ACL tokens.
     pub(crate) fn is_primary(&self) -> bool {
         self.datacenter_number() == 0
     }
 
-    /// Returns random numbers for a workload of this name. Each number has a stream of its own.
+    /// Returns a random number generator for the named workload. Each `number` selects an independent stream.
     #[must_use]
     pub fn rng(&self, name: &'static str, number: usize) -> Rng {
         stream(self.plan.seed, Stream::Workload(name, number))
     }
 
-    /// Returns the time of the next event, or `None` if the run is over.
+    /// Returns the time of the next event, or `None` if the run has ended.
     pub(crate) fn next(&self) -> Option<Instant> {
         if self.phase == Phase::Over {
             return None;
@@ -323,7 +327,7 @@ impl World {
         self.heap.peek().map(|Reverse((at, _, _))| *at)
     }
 
-    /// Carries out the next event.
+    /// Processes the next event.
     pub(crate) fn step(&mut self) -> CheckOutcome {
         let Some(Reverse((at, _, place))) = self.heap.pop() else { return Ok(()) };
         self.free.push(place);
@@ -367,7 +371,7 @@ impl World {
         Ok(())
     }
 
-    /// Schedules a change of the world, such as the end of a fault. `name` is for the event log.
+    /// Schedules a change to the world, such as the end of a fault. `name` appears in the event log.
     pub fn schedule(
         &mut self,
         after: Duration,
@@ -379,18 +383,18 @@ impl World {
         self.after(after, Event::Action(action));
     }
 
-    /// Sets a timer of the workload that runs. [`Workload::handle_timer`] gets its number.
+    /// Sets a timer for the current workload. When it expires, `timer` is passed to [`Workload::handle_timer`].
     pub fn set_timer(&mut self, after: Duration, timer: u64) {
         self.set_timer_at(self.now + after, timer);
     }
 
-    /// Sets a timer of the workload that runs, for a time.
+    /// Sets a timer for the current workload that expires at time `at`.
     pub fn set_timer_at(&mut self, at: Instant, timer: u64) {
         let workload = self.running.expect("only workloads can set timers");
         self.at(at, Event::Timer { workload, timer });
     }
 
-    /// Runs a workload, which is absent meanwhile.
+    /// Calls `run` on a workload. The workload is taken out of the world during the call.
     fn with_workload(
         &mut self,
         number: usize,
@@ -409,7 +413,7 @@ impl World {
         (0..self.workloads.len()).try_for_each(|number| self.with_workload(number, &run))
     }
 
-    /// Runs all checkers, each of which is absent meanwhile.
+    /// Calls `run` on each checker. The checker is taken out of the world during the call.
     fn each_checker(&mut self, run: impl Fn(&mut dyn Checker, &mut Self) -> CheckOutcome) -> CheckOutcome {
         for number in 0..self.checkers.len() {
             let Some(mut checker) = self.checkers[number].take() else { continue };
@@ -421,19 +425,20 @@ impl World {
         Ok(())
     }
 
-    /// Records who has found a violation first.
+    /// Records the name of the first checker or workload that reports a violation.
     fn note_finder(&mut self, outcome: &CheckOutcome, name: impl FnOnce() -> &'static str) {
         if outcome.is_err() {
             self.finder.get_or_insert_with(name);
         }
     }
 
-    /// Returns who has found the violation that ends the run: a checker, a workload, or the record, which watches raft.
+    /// Returns the name of the component that found the violation: a checker, a workload, or `Record`, which checks
+    /// raft's safety.
     pub(crate) fn finder(&self) -> &'static str {
         self.finder.unwrap_or(Self::UNKNOWN_FINDER)
     }
 
-    /// The record, which watches raft, has no name of its own.
+    /// The name to report if no checker or workload found the violation. In that case, the kernel's `Record` found it.
     pub(crate) const UNKNOWN_FINDER: &'static str = "Record";
 
     /// Returns the hosts that are servers, with their numbers.
@@ -441,13 +446,13 @@ impl World {
         self.hosts.iter().enumerate().filter(|(_, host)| !host.plan.client)
     }
 
-    /// Checks at the end what must not have happened at all.
+    /// Runs the end-of-run checks of all workloads and checkers.
     pub(crate) fn check_end(&mut self) -> CheckOutcome {
         self.each_workload(|workload, world| workload.check_end(world))?;
         self.each_checker(|checker, world| checker.check_end(world))
     }
 
-    /// Adds the counts of the record and of all workloads at the end of the run.
+    /// Collects the counters of the `Record` and all workloads at the end of the run.
     pub(crate) fn finish_stats(&mut self) {
         self.end_leaderless_time();
         let stats = &mut self.stats;
@@ -461,7 +466,7 @@ impl World {
         stats.simulated = self.now.since(Instant::ZERO);
     }
 
-    /// Follows the time without a leader, after a step or a stop of a host.
+    /// Tracks the time without a leader. Called after a host takes a step or stops.
     fn follow_leadership(&mut self, host: usize) {
         let leads = self.agent(host).is_some_and(|agent| agent.raft().is_leader());
         if std::mem::replace(&mut self.hosts[host].leads, leads) == leads {

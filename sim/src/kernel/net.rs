@@ -1,4 +1,4 @@
-//! The network: which bytes arrive where and when. It does not look into them.
+//! The simulated network, which decides whether and when each message arrives. It does not inspect message contents.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +9,11 @@ use lictor_core::time::{Duration, Instant};
 use super::plan::NetworkPlan;
 use super::rng::RngExt as _;
 
-/// Greatest delay of a large message on a narrow link.
-const LONGEST: Duration = Duration::from_secs(2);
+/// Maximum delay of a large message on a narrow link.
+const MAX_NARROW_DELAY: Duration = Duration::from_secs(2);
 
-/// Longest queue before a throttled host. Further frames are dropped.
-const LONGEST_QUEUE: Duration = Duration::from_secs(10);
+/// Maximum queueing delay for frames to a throttled host. Further frames are dropped.
+const MAX_QUEUE_DELAY: Duration = Duration::from_secs(10);
 
 /// Links between all pairs of hosts.
 #[derive(Debug)]
@@ -24,13 +24,14 @@ pub(crate) struct Net {
     links: Vec<Link>,
     lossy_phases: Vec<LossyNetwork>,
     narrow: Vec<Narrow>,
-    /// Delays after which everything that is sent arrives a second time.
+    /// The delay of each active duplication fault. Every message arrives a second time after that delay.
     duplications: Vec<Duration>,
-    /// Hosts whose incoming frames are limited: the bytes per second, and the time at which the last frame is through.
+    /// The hosts with limited inbound bandwidth. Each entry holds the rate in bytes per second, and the time at which
+    /// the last queued frame finishes transmitting.
     throttled: BTreeMap<usize, (u64, Instant)>,
 }
 
-/// Narrow link: large messages from one host get lost or take longer.
+/// A narrow link, on which large messages from one host are lost or delayed.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Narrow {
     pub(crate) from: usize,
@@ -41,17 +42,17 @@ pub(crate) struct Narrow {
     pub(crate) byte: Duration,
 }
 
-/// One direction between two hosts.
+/// A one-way link between two hosts.
 #[derive(Clone, Debug)]
 struct Link {
     latency: Duration,
     /// Number of faults that block the link.
     blocked: u32,
-    /// Additional latency because of faults.
+    /// Additional latency caused by faults.
     extra: Duration,
-    /// Nothing arrives before.
+    /// The end of the current hold. No message arrives before this time.
     held_until: Instant,
-    /// Arrival of the last message that keeps its order.
+    /// Arrival time of the last in-order message.
     last: Instant,
 }
 
@@ -64,10 +65,10 @@ pub(crate) struct LossyNetwork {
     pub(crate) held_ms: u64,
 }
 
-/// Fate of a message.
+/// The delivery outcome of a message.
 #[derive(Debug, Default)]
 pub(crate) struct Fate {
-    /// Arrival times: none, one or two.
+    /// The arrival times. A lost message has none, and a duplicated message has two.
     pub(crate) arrivals: [Option<Instant>; 2],
     /// Whether the message arrives damaged.
     pub(crate) damaged: bool,
@@ -96,27 +97,27 @@ impl Net {
         }
     }
 
-    /// Gives all links the same latency, to which each message adds a random delay of up to `jitter`.
+    /// Gives all links the same latency. Each message gets an additional random delay of up to `jitter`.
     pub(crate) fn set_latency(&mut self, latency: Duration, jitter: Duration) {
         let micros = latency.as_micros() as u64;
         (self.plan.latency_us, self.plan.jitter_us) = ((micros, micros), jitter.as_micros() as u64);
         self.links.iter_mut().for_each(|link| link.latency = latency);
     }
 
-    /// Returns whether messages can pass.
+    /// Returns whether messages can pass from `from` to `to`.
     pub(crate) fn is_open(&self, from: usize, to: usize) -> bool {
         self.links[from * self.hosts + to].blocked == 0
     }
 
-    /// Returns the time until a sender learns that nobody listens.
+    /// Returns a random round-trip time, which is how long a sender takes to learn that a peer is unreachable.
     pub(crate) fn round_trip(&mut self) -> Duration {
         self.rng.micros(self.plan.latency_us) * 2
     }
 
-    /// Sends a frame of this size. It waits for the earlier frames to a throttled host.
+    /// Sends a frame of `bytes` bytes. A frame to a throttled host queues behind earlier frames.
     pub(crate) fn send_frame(&mut self, now: Instant, from: usize, to: usize, bytes: usize) -> Fate {
         let Some((rate, busy_until)) = self.throttled.get_mut(&to) else { return self.send(now, from, to, bytes) };
-        if busy_until.since(now) > LONGEST_QUEUE {
+        if busy_until.since(now) > MAX_QUEUE_DELAY {
             return Fate::default();
         }
         *busy_until = now.max(*busy_until) + Duration::from_nanos(bytes as u64 * 1_000_000_000 / *rate);
@@ -124,7 +125,7 @@ impl Net {
         self.send(through, from, to, bytes)
     }
 
-    /// Limits the frames to a host to so many bytes per second. `None` removes the limit.
+    /// Limits a host's inbound frames to `rate` bytes per second. `None` removes the limit.
     pub(crate) fn throttle(&mut self, host: usize, rate: Option<u64>) {
         match rate {
             Some(rate) => self.throttled.insert(host, (rate.max(1), Instant::ZERO)),
@@ -132,12 +133,13 @@ impl Net {
         };
     }
 
-    /// Returns the limit of the frames to a host in bytes per second, if there is one.
+    /// Returns a host's inbound bandwidth limit in bytes per second, if there is one.
     pub(crate) fn bandwidth(&self, host: usize) -> Option<u64> {
         self.throttled.get(&host).map(|(rate, _)| *rate)
     }
 
-    /// Returns whether every message arrives in its usual time. `is_old` says whether a fault that ended then has no effect any more.
+    /// Returns whether all messages arrive with normal latency. `is_old` takes the end time of a fault, and returns
+    /// whether the fault's effects have passed.
     pub(crate) fn is_sound(&self, is_old: impl Fn(Instant) -> bool) -> bool {
         let is_clear = |link: &Link| link.blocked == 0 && link.extra.is_zero() && is_old(link.held_until);
         self.plan.loss_ppm + self.plan.damage_ppm == 0
@@ -147,7 +149,7 @@ impl Net {
             && self.links.iter().all(is_clear)
     }
 
-    /// Sends a message of this size now.
+    /// Sends a message of `bytes` bytes, and returns whether and when it arrives.
     pub(crate) fn send(&mut self, now: Instant, from: usize, to: usize, bytes: usize) -> Fate {
         let sum = |base: u32, of: fn(&LossyNetwork) -> u32, lossy_phases: &[LossyNetwork]| {
             lossy_phases.iter().map(of).fold(base, u32::saturating_add)
@@ -163,7 +165,7 @@ impl Net {
             }
             slower += narrow.byte * u32::try_from(bytes).unwrap_or(u32::MAX);
         }
-        let now = now + slower.min(LONGEST);
+        let now = now + slower.min(MAX_NARROW_DELAY);
         let duplicate = sum(self.plan.duplicate_ppm, |w| w.duplicate_ppm, &self.lossy_phases);
         let first = Some(self.arrival(now, from, to));
         let mut second = self.rng.chance_ppm(duplicate).then(|| self.arrival(now, from, to));
@@ -216,7 +218,7 @@ impl Net {
         }
     }
 
-    /// Lets nothing arrive on these links until then.
+    /// Holds back all messages on these links until `until`.
     pub(crate) fn hold(&mut self, links: &[(usize, usize)], until: Instant) {
         for (from, to) in links {
             let link = &mut self.links[from * self.hosts + to];
@@ -266,7 +268,7 @@ impl Net {
         self.links.iter().any(|link| link.blocked > 0)
     }
 
-    /// Ends all faults, and also the losses and damage of the plan.
+    /// Ends all network faults, including the plan's baseline loss and corruption.
     pub(crate) fn heal(&mut self) {
         for link in &mut self.links {
             link.blocked = 0;
@@ -360,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn blocked_link_opens_with_the_last_fault() {
+    fn blocked_link_opens_when_the_last_fault_ends() {
         let mut net = Net::new(&plan(), 2, Rng::seeded(3));
         net.block(&[(0, 1)]);
         net.block(&[(0, 1)]);

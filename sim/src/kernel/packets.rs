@@ -1,4 +1,4 @@
-//! Gossip packets between hosts: datagrams, and messages over streams.
+//! Delivers gossip packets between hosts over the simulated network, as datagrams or over streams.
 
 use std::net::SocketAddr;
 
@@ -10,29 +10,30 @@ use super::host::host_at;
 use super::trace::Mark;
 use super::{Event, World};
 
-/// Gossip packet in flight.
+/// A gossip packet in flight.
 #[derive(Clone, Debug)]
 pub(super) struct Packet {
-    /// Whether it was sent over a stream.
+    /// Whether the packet was sent over a stream rather than as a datagram.
     pub(super) is_stream: bool,
-    /// Whether it belongs to the WAN pool. Only directed tests send such packets over this network.
+    /// Whether the packet belongs to the WAN pool. Only directed tests send WAN packets over this network.
     pub(super) is_wan: bool,
     pub(super) bytes: Bytes,
 }
 
 impl World {
-    /// Sends a packet. Over a stream it arrives undamaged and once, or the sender learns that it could not be
-    /// delivered.
+    /// Sends a gossip packet. Packets on a stream are never corrupted or duplicated. If the destination of a stream is
+    /// unreachable, the sender is notified.
     pub(super) fn send_packet(&mut self, from: usize, to: SocketAddr, packet: Packet) {
         self.note(Mark::Packet, from as u64);
         self.trace.bytes(&packet.bytes);
         let Packet { is_stream, is_wan, bytes } = packet;
         self.stats.packets += 1;
         self.hosts[from].work.messages += 1;
+        self.hosts[from].traffic.count(&bytes);
         let target = host_at(to)
             .filter(|host| self.hosts.get(*host).is_some_and(|host| host.address_in_pool(is_wan) == Some(to)));
-        let is_there = target.is_some_and(|to| self.hosts[to].agent.is_some() && self.net.is_open(from, to));
-        let Some(target) = target.filter(|_| is_there || !is_stream) else {
+        let is_reachable = target.is_some_and(|to| self.hosts[to].agent.is_some() && self.net.is_open(from, to));
+        let Some(target) = target.filter(|_| is_reachable || !is_stream) else {
             if is_stream {
                 let generation = self.hosts[from].generation;
                 let after = self.net.round_trip();
@@ -59,6 +60,7 @@ impl World {
         }
         self.note(Mark::PacketDelivery, (from * self.hosts.len() + to) as u64);
         let Packet { is_stream, is_wan, bytes } = packet;
+        self.hosts[to].traffic.count(&bytes);
         let Some(from) = self.hosts[from].address_in_pool(is_wan) else { return };
         let input = match (is_wan, is_stream) {
             (false, false) => Input::Datagram { from, bytes },
@@ -72,8 +74,12 @@ impl World {
     pub(super) fn on_unreachable(&mut self, host: usize, generation: u64, to: SocketAddr, is_wan: bool) {
         if self.hosts[host].generation == generation && self.hosts[host].agent.is_some() {
             self.note(Mark::Unreachable, host as u64);
-            let reason =
-                if self.directed.is_some() { "connect: connection refused" } else { "nobody is there" }.to_owned();
+            let reason = if self.directed.is_some() {
+                "connect: connection refused"
+            } else {
+                "no host is listening at that address"
+            }
+            .to_owned();
             let input = if is_wan {
                 Input::Wan(Received::Unreachable { to, reason })
             } else {

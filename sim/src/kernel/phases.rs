@@ -1,5 +1,5 @@
-//! The end of a run: all faults end, and within bounded time the cluster must recover. There is a leader, each server
-//! accepts a write, and all that workloads and checkers demand comes about.
+//! The final phases of a run. All faults end, and the cluster must recover within a bounded time: a leader is elected,
+//! every server accepts a write, and the convergence checks of all workloads and checkers pass.
 
 use bytes::Bytes;
 use lictor_core::api::Response;
@@ -12,16 +12,17 @@ use crate::event_log::Kind;
 use crate::event_log::name;
 use crate::require;
 
-/// Interval of the convergence check.
+/// The interval between convergence checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Timeout of the write that a server must accept.
+/// The timeout of a probe, which is a write that each server must accept after the faults end.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Pause before a server is probed again.
-const PROBE_AGAIN: Duration = Duration::from_millis(200);
+/// The delay before a failed probe is retried.
+const PROBE_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Time in which the primary datacenter recovers and a secondary one finds it again. No token may work before that.
+/// The time limit for a secondary datacenter to reconnect to the primary, including the time that the primary needs to
+/// recover. Until then, all ACL tokens may be unusable.
 const TIME_TO_REACH_PRIMARY: Duration = Duration::from_secs(120);
 
 impl World {
@@ -38,12 +39,12 @@ impl World {
             target.disk.heal();
             target.disk_factor = 1;
             target.job_factor = 1;
-            let stands_still = target.runs_at(self.now) > self.now;
+            let is_suspended = target.runs_at(self.now) > self.now;
             target.stalled_until = self.now;
             target.paused_until = self.now;
             self.resume(host);
-            if stands_still {
-                // Everything that was delayed by the pause happens now.
+            if is_suspended {
+                // Run everything that the pause delayed.
                 self.hosts[host].is_scheduled = false;
                 self.schedule_run(host);
                 let generation = self.hosts[host].generation;
@@ -70,7 +71,8 @@ impl World {
         Ok(())
     }
 
-    /// Returns whether this host should be a server, or an agent at all.
+    /// Returns whether the host should be part of the cluster. This is true unless the host has left or has been
+    /// decommissioned.
     pub(crate) fn is_wanted(&self, host: usize) -> bool {
         match self.phase {
             _ if !self.is_operated => !self.hosts[host].left_for_good,
@@ -84,15 +86,16 @@ impl World {
         lictor_core::raft::Options::with_multiplier(self.plan.raft_multiplier).election_timeout
     }
 
-    /// Returns the time until a cluster without faults has a leader.
+    /// Returns the time limit for electing a leader in a cluster without faults.
     #[must_use]
     pub fn settling_time(&self) -> Duration {
         let primary = if self.plan.is_secondary() { TIME_TO_REACH_PRIMARY } else { Duration::ZERO };
         Duration::from_secs(2) + self.election_time() * 15 + primary
     }
 
-    /// Returns the time until all agents see each other and nobody is suspected: the longest suspicion, the interval of
-    /// attempts to reach failed members, and a few rounds of push/pull.
+    /// Returns the time limit for gossip to converge. By then, all agents must see each other and no member may be
+    /// suspected. The limit covers the longest suspicion timeout, the reconnect interval for failed members, and a few
+    /// rounds of push/pull.
     #[must_use]
     pub fn time_to_see_all(&self) -> Duration {
         let Some(pool) = &self.plan.pool else { return Duration::ZERO };
@@ -102,21 +105,22 @@ impl World {
         suspicion * 2 + again + Duration::from_secs(20)
     }
 
-    /// Returns the time until the catalog agrees with gossip and the agents: two comparisons, one of which failed, and
-    /// as many of the leader's checks of all members as it takes to find that one is missing for good.
+    /// Returns the time limit for the catalog to converge. By then, the catalog must agree with gossip and with the
+    /// agents. The limit covers two catalog syncs, because one sync may fail. It also lets the leader run enough
+    /// membership checks to detect that a member is permanently gone.
     #[must_use]
     pub fn time_to_register(&self) -> Duration {
         let Some(pool) = self.plan.pool.as_ref().filter(|pool| pool.sync_ms > 0) else { return Duration::ZERO };
         self.time_to_see_all() + Duration::from_millis(pool.sync_ms * 4) + Duration::from_secs(60 + 4 * 60)
     }
 
-    /// Returns the time until no workload changes the store any more, once all have stopped.
+    /// Returns how long the store may keep changing after all workloads have been stopped.
     pub(crate) fn time_to_finish(&self) -> Duration {
         let all = self.workloads.iter().flatten().map(|workload| workload.time_to_finish(self));
         all.max().unwrap_or_default()
     }
 
-    /// Returns whether there are client agents, which must find servers before they can do anything.
+    /// Returns whether the cluster has client agents. A client agent must find a server before it can do anything.
     pub(crate) fn has_client_agents(&self) -> bool {
         self.plan.pool.as_ref().is_some_and(|pool| pool.sync_ms > 0) || self.plan.servers() < self.hosts.len()
     }
@@ -140,11 +144,11 @@ impl World {
         Ok(())
     }
 
-    /// Handles the response to a server's probe. The probe is complete if the write took place.
+    /// Handles the response to a server's probe, and retries the probe unless the write succeeded.
     pub(super) fn handle_probe_answer(&mut self, host: usize, answer: &Answer) {
         let Phase::Probing { since, left } = self.phase else { return };
         if !matches!(answer, Answer::Reply(Ok(Response::Done(true)))) {
-            self.after(PROBE_AGAIN, Event::Probe { host });
+            self.after(PROBE_RETRY_DELAY, Event::Probe { host });
             return;
         }
         self.phase = match left {
@@ -155,8 +159,8 @@ impl World {
 
     pub(super) fn on_convergence_check(&mut self) -> CheckOutcome {
         self.after(CHECK_INTERVAL, Event::ConvergenceCheck);
-        if let Some(abroad) = self.abroad.as_ref().filter(|abroad| abroad.is_done) {
-            if abroad.is_released {
+        if let Some(remote) = self.remote.as_ref().filter(|remote| remote.is_done) {
+            if remote.is_released {
                 self.phase = Phase::Over;
             }
             return Ok(());
@@ -165,9 +169,10 @@ impl World {
         match self.phase {
             Phase::Faults | Phase::Liveness { .. } | Phase::Over => Ok(()),
             Phase::Probing { since, .. } => {
-                // A host that returned as another server must be found and added before it receives anything.
+                // A host that restarted with a new server identity must be discovered and added before it receives any
+                // entries.
                 let meet = if self.has_client_agents() { self.time_to_see_all() } else { Duration::ZERO };
-                // An operator adds one after the other, at its own pace.
+                // The simulated operator adds servers one at a time, which takes extra time.
                 let add = if self.is_operated { self.time_to_finish() } else { Duration::ZERO };
                 require!(
                     self.now.since(since) <= self.settling_time() + meet + add,
@@ -183,7 +188,8 @@ impl World {
         }
     }
 
-    /// Ends the run once all checkers and workloads are content, one after the other. Each has a time of its own.
+    /// Runs the convergence checks of all checkers and then of all workloads, and ends the run once they all pass. Each
+    /// check has a separate deadline.
     fn check_convergence(&mut self, after: Duration) -> CheckOutcome {
         for number in 0..self.checkers.len() {
             let Some(mut checker) = self.checkers[number].take() else { continue };
@@ -191,7 +197,8 @@ impl World {
             let (name, bound) = (checker.name(), checker.time_to_converge(self));
             self.checkers[number] = Some(checker);
             if let Err(why) = found {
-                // While others take longer, agents go on writing, such as their coordinates.
+                // Measure from the last time this checker passed: while other checks are pending, agents keep writing
+                // data such as their coordinates.
                 let outcome = within(after, self.content_after[number] + bound, &why);
                 self.note_finder(&outcome, || name);
                 return outcome;
@@ -212,15 +219,16 @@ impl World {
                 return outcome;
             }
         }
-        match &mut self.abroad {
-            Some(abroad) => abroad.is_done = true,
+        match &mut self.remote {
+            Some(remote) => remote.is_done = true,
             None => self.phase = Phase::Over,
         }
         Ok(())
     }
 }
 
-/// Forgives what is not right yet, until its time is over.
+/// Returns a liveness violation if the elapsed time `after` exceeds `bound`. `why` is the error of the failed
+/// convergence check.
 fn within(after: Duration, bound: Duration, why: &str) -> CheckOutcome {
     require!(after <= bound, "", [], "liveness: {after:?} after the last write, {why}");
     Ok(())

@@ -1,8 +1,9 @@
-//! Plan of a run, as data: the cluster, its clients and its faults. A plan is drawn from a seed, can be printed as JSON
-//! and edited, and can be run again.
+//! The plan of a run: data that describes the cluster, its clients and its faults. A plan is generated from a seed. It
+//! can be printed as JSON, edited and run again.
 //!
-//! The seed stays in the plan. What the plan leaves open (the latency of each message, the next key of each client) is
-//! drawn from streams of random numbers that follow from the seed, one for each purpose.
+//! The plan includes its seed. The simulator derives one random number stream per purpose from that seed. The streams
+//! decide everything that the plan does not specify, such as the latency of each message or the key that a client uses
+//! next.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,62 +14,64 @@ use serde_json::Value;
 
 use super::fault::ScheduledFault;
 
-/// Plan of a run.
+/// The plan of a run.
 ///
-/// A plan is [drawn](Self::draw) from a seed, or read from JSON with [`Plan::load`], [`str::parse`] or serde. In JSON, every
-/// field has a default, and faults have a short form: see docs/guide/plans.md.
+/// A plan is [generated](Self::draw) from a seed, or read from JSON with [`Plan::load`], [`str::parse`] or serde. In
+/// JSON, every field has a default, and faults have a short form. See docs/guide/plans.md.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Plan {
-    /// Seed of all random numbers.
+    /// The seed from which all random numbers are derived.
     pub seed: u64,
-    /// Scenario that the plan is drawn from.
+    /// The scenario from which the plan was generated.
     pub scenario: ScenarioName,
-    /// Raft's timing, as in `performance.raft_multiplier`.
+    /// The scale factor for raft's timeouts, as in `performance.raft_multiplier`.
     pub raft_multiplier: u32,
-    /// Hosts, servers first.
+    /// The hosts, with the servers listed first.
     pub hosts: Vec<HostPlan>,
-    /// Network between the hosts.
+    /// The network between the hosts.
     pub network: NetworkPlan,
-    /// Clients of the key-value store.
+    /// The clients of the key-value store.
     pub clients: Vec<ClientPlan>,
-    /// Number of different keys, at most the length of [`crate::plan::KEYS`].
+    /// The number of distinct keys. It must not exceed the length of [`crate::plan::KEYS`].
     pub keys: usize,
-    /// Duration of the faults. After it, everything heals.
+    /// The duration of the fault phase. All faults end when this phase ends.
     #[serde(rename = "trouble_ms")]
     pub fault_ms: u64,
-    /// For how long clients go on after that.
+    /// How long clients keep running after the faults end.
     #[serde(rename = "calm_ms")]
     pub liveness_ms: u64,
-    /// When the servers' logs are compacted, or as in an agent by default.
+    /// The settings for log compaction, or `None` to use the agent's defaults.
     pub snapshots: Option<SnapshotPlan>,
-    /// How the agents find each other. Without it they do not.
+    /// The gossip settings, or `None` if agents do not discover each other.
     pub pool: Option<PoolPlan>,
-    /// Limits of the agents that a seed has drawn, or the defaults.
+    /// Randomly chosen limits for the agents, or `None` to use the defaults.
     pub limits: Option<LimitsPlan>,
-    /// Whether agents now and then do what is allowed at any time and hardly ever happens.
+    /// Whether agents occasionally take actions that are always legal but rare in practice.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub rare_choices: bool,
-    /// Faults, by start time.
+    /// The faults, sorted by start time.
     #[serde(rename = "troubles")]
     pub faults: Vec<ScheduledFault>,
-    /// The place among other datacenters, if there are any.
+    /// This datacenter's settings in a run with several datacenters.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub datacenter: Option<DatacenterPlan>,
-    /// The other datacenters, in the plan of the first.
+    /// The other datacenters. Only the plan of the first datacenter sets this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wan: Option<Box<WanPlan>>,
-    /// Settings of all other workloads, by their keys in [`workload::KINDS`](crate::workload::KINDS).
+    /// The settings of all other workloads, indexed by their keys in [`workload::KINDS`](crate::workload::KINDS).
     #[serde(flatten)]
     pub workloads: BTreeMap<String, Value>,
 }
 
-/// Ending of a scenario's name that gives all of its plans access control.
+/// The suffix that enables access control when it is appended to a scenario name. It applies to all of the scenario's
+/// plans.
 pub(crate) const WITH_ACCESS_CONTROL: &str = "+acl";
 
-/// Key of the settings of access control in [`Plan::workloads`].
+/// The key of the access control settings in [`Plan::workloads`].
 pub(crate) const ACCESS_KEY: &str = "access";
 
-/// Name of a scenario. With the ending `+acl`, as in `cluster+acl`, all of its plans have access control.
+/// The name of a scenario. The suffix `+acl`, as in `cluster+acl`, enables access control in all of the scenario's
+/// plans.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ScenarioName {
     pub(crate) name: &'static str,
@@ -87,133 +90,138 @@ impl Serialize for ScenarioName {
     }
 }
 
-/// The other datacenters of a plan, and the network to them.
+/// The other datacenters of a plan, and the network that connects the datacenters.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WanPlan {
-    /// The other datacenters.
+    /// The plans of the other datacenters.
     pub others: Vec<Plan>,
-    /// Range of the time that anything takes from one datacenter to another.
+    /// The minimum and maximum one-way latency between two datacenters.
     pub latency_ms: (u64, u64),
-    /// Lost packets and messages per million.
+    /// The loss rate of packets and messages, in parts per million.
     pub loss_ppm: u32,
-    /// Times during which nothing gets from one datacenter to another.
+    /// The network outages between datacenters.
     pub cuts: Vec<Cut>,
 }
 
-/// A time during which nothing gets from one datacenter to another. The way back may be open.
+/// A period during which all traffic from one datacenter to another is dropped. The reverse direction may still work.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cut {
-    /// When it begins.
+    /// The start time of the outage.
     pub at_ms: u64,
-    /// How long it lasts.
+    /// The duration of the outage.
     pub ms: u64,
-    /// The datacenter that is not heard.
+    /// The datacenter whose outgoing traffic is dropped.
     pub from: usize,
-    /// The datacenter that does not hear it.
+    /// The destination datacenter of the dropped traffic.
     pub to: usize,
 }
 
-/// A datacenter among others.
+/// The settings of one datacenter in a run with several datacenters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatacenterPlan {
-    /// Its number, from 0.
+    /// The zero-based index of this datacenter.
     pub number: usize,
-    /// Number of datacenters.
+    /// The total number of datacenters.
     pub datacenters: usize,
-    /// Number of servers of the first one, which the others join.
+    /// The number of servers in the first datacenter. The other datacenters join these servers.
     pub first_servers: usize,
-    /// Percentage of operations on keys that clients send through agents of other datacenters.
+    /// The percentage of key-value operations that clients send through agents in other datacenters.
     pub abroad_percent: u64,
-    /// Seed of the gossip key that all datacenters have.
+    /// The seed of the gossip key that all datacenters share.
     pub key: u64,
 }
 
-/// How agents find each other.
+/// The settings of the gossip pool, through which agents discover each other.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PoolPlan {
-    /// Whether the servers bootstrap the cluster once they have found each other. Otherwise each server knows the
-    /// others at its start.
+    /// Whether the servers bootstrap the cluster once they have discovered each other. Otherwise, each server starts
+    /// with a list of its peers.
     pub expects: bool,
-    /// Pause before an agent that nobody answered tries to join again.
+    /// The retry delay for a join that received no response.
     pub retry_ms: u64,
-    /// Interval of push/pull.
+    /// The interval between push/pull exchanges.
     pub push_pull_ms: u64,
-    /// Interval of attempts to reach failed members.
+    /// The interval between attempts to reconnect to failed members.
     pub reconnect_ms: u64,
-    /// Interval at which each agent compares its registrations with the catalog, or 0 for never.
+    /// The interval at which each agent syncs its registrations with the catalog, or 0 to disable syncing.
     #[serde(default)]
     pub sync_ms: u64,
-    /// Number of services that each agent defines in its files.
+    /// The number of services that each agent defines in its configuration files.
     #[serde(default)]
     pub services: usize,
-    /// Whether all agents have a gossip key.
+    /// Whether gossip is encrypted.
     #[serde(default)]
     pub encrypted: bool,
 }
 
-/// Size of a cluster, in place of what the seed says.
+/// A cluster size that overrides the size generated from the seed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Size {
-    /// Number of client agents.
+    /// The number of client agents.
     pub agents: Option<usize>,
-    /// Number of services that each agent defines in its files.
+    /// The number of services that each agent defines in its configuration files.
     pub services: usize,
 }
 
-/// Limits of all agents, down to the smallest that are allowed.
+/// The limits that apply to all agents. Values can be as low as the smallest valid setting.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LimitsPlan {
-    /// Most bytes of entries in one append message.
+    /// The maximum total size of the entries in one append message.
     pub append_bytes: usize,
-    /// Most append messages in flight to one follower.
+    /// The maximum number of append messages in flight to one follower.
     pub inflight_messages: usize,
-    /// Most bytes of entries in flight to one follower.
+    /// The maximum total size of the entries in flight to one follower.
     pub inflight_bytes: usize,
-    /// Time for which tombstones are kept.
+    /// How long tombstones are kept.
     pub tombstone_ttl_ms: u64,
-    /// Number of keys from which on a change is written step by step, if it is not the default.
+    /// The threshold for a large change, as a number of affected keys. The store writes a large change incrementally
+    /// instead of in one step. `None` selects the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub large_change: Option<usize>,
+    /// The threshold for a large read, as a number of rows. A large read runs as a background task. `None` selects the
+    /// default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offload_rows: Option<usize>,
 }
 
-/// An agent and its machine.
+/// The settings of an agent and its machine.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct HostPlan {
-    /// Whether it is a client agent. Servers come first.
+    /// Whether the host runs a client agent rather than a server. Servers must be listed first.
     #[serde(default)]
     pub client: bool,
-    /// Time that its clock shows when the world begins.
+    /// The reading of the host's clock at the start of the run.
     pub clock_ms: u64,
-    /// Gain of its clock, in parts per million.
+    /// The drift of the host's clock, in parts per million. A positive value makes the clock run fast.
     pub drift_ppm: i32,
-    /// Range of the time from an input's arrival to its processing.
+    /// The minimum and maximum delay before the agent processes an input.
     pub step_us: (u64, u64),
-    /// Range of the duration of a disk sync.
+    /// The minimum and maximum duration of a disk sync.
     pub sync_us: (u64, u64),
-    /// Whether the operator adds it later, so that it does not bootstrap the cluster.
+    /// Whether the operator adds this server later. Such a server does not take part in bootstrapping.
     #[serde(default)]
     pub joins: bool,
-    /// Whether the operator removes it in the end. It goes on running then.
+    /// Whether the operator eventually removes this server from the cluster. The process keeps running afterwards.
     #[serde(default)]
     pub retires: bool,
 }
 
-/// When a server's log is compacted, as in [`lictor_core::config::Snapshots`].
+/// The settings for snapshots and log compaction, as in [`lictor_core::config::Snapshots`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SnapshotPlan {
-    /// Number of entries after which a snapshot is due, …
+    /// The number of new log entries that triggers a snapshot.
     pub entries: u64,
-    /// … or number of bytes.
+    /// The number of new log bytes that triggers a snapshot.
     pub bytes: u64,
-    /// Entries that stay in the log after a snapshot.
+    /// The number of entries that stay in the log after a snapshot.
     pub trailing_entries: u64,
-    /// Bytes that stay in the log for a server that catches up.
+    /// The maximum size of the extra log entries that are retained to let a server catch up, in bytes.
     pub kept_bytes: usize,
-    /// Size of a piece.
+    /// The size of a snapshot chunk.
     pub piece_bytes: usize,
-    /// Most pieces in flight.
+    /// The maximum number of snapshot chunks in flight.
     pub inflight_pieces: u32,
-    /// Size of a log segment.
+    /// The size of a log segment.
     pub segment_bytes: u64,
 }
 
@@ -230,74 +238,74 @@ impl SnapshotPlan {
     }
 }
 
-/// The network without faults.
+/// The behavior of the network when no fault is active.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NetworkPlan {
-    /// Range from which the latency of each link is drawn once.
+    /// The range of link latencies. Each link's latency is picked at random once per run.
     pub latency_us: (u64, u64),
-    /// Greatest random delay of a message.
+    /// The maximum random delay that is added to a message.
     pub jitter_us: u64,
-    /// Whether messages of one link stay in order, as in one TCP connection.
+    /// Whether each link delivers messages in order, like a TCP connection.
     pub in_order: bool,
-    /// Lost messages per million.
+    /// The message loss rate, in parts per million.
     pub loss_ppm: u32,
-    /// Duplicated messages per million.
+    /// The message duplication rate, in parts per million.
     pub duplicate_ppm: u32,
-    /// Damaged messages per million.
+    /// The message corruption rate, in parts per million.
     pub damage_ppm: u32,
 }
 
-/// Client of the key-value store. It does one thing after the other.
+/// A client of the key-value store that runs one operation at a time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ClientPlan {
-    /// Host that it uses first.
+    /// The host that the client initially connects to.
     pub host: usize,
-    /// Percentage of operations after which it switches to another host.
+    /// The probability that the client switches to another host after an operation, in percent.
     #[serde(rename = "roams_percent")]
     pub switches_host_percent: u64,
-    /// Range of the pause between two operations.
+    /// The minimum and maximum pause between two operations.
     pub think_us: (u64, u64),
-    /// Range of the timeout, in addition to the time for which a read may block.
+    /// The minimum and maximum request timeout. A blocking read gets its wait time on top of this timeout.
     #[serde(rename = "patience_ms")]
     pub timeout_ms: (u64, u64),
-    /// Frequency of each kind of operation.
+    /// The relative frequency of each kind of operation.
     pub mix: Mix,
 }
 
-/// Frequency of each kind of operation, as weights.
+/// The relative frequency of each kind of operation, expressed as weights.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Mix {
-    /// Unconditional puts.
+    /// The weight of unconditional puts.
     pub put: u32,
-    /// Puts with `?cas`.
+    /// The weight of puts with `?cas`.
     pub cas: u32,
-    /// Deletes, half of them with `?cas`.
+    /// The weight of deletes, half of which use `?cas`.
     pub delete: u32,
-    /// Deletes of a prefix.
+    /// The weight of prefix deletes.
     pub delete_tree: u32,
-    /// Reads of one key.
+    /// The weight of single-key reads.
     pub get: u32,
-    /// Reads of a prefix.
+    /// The weight of prefix reads.
     pub list: u32,
-    /// Blocking reads of a key or a prefix.
+    /// The weight of blocking reads of a key or a prefix.
     pub watch: u32,
-    /// Percentage of reads that are `?stale`.
+    /// The percentage of reads that use `?stale`.
     pub stale_percent: u64,
-    /// Percentage of reads that are `?consistent`.
+    /// The percentage of reads that use `?consistent`.
     pub consistent_percent: u64,
 }
 
-/// Keys of the clients. A plan uses the first few. There are few, so that clients conflict, and some have a common
-/// prefix.
+/// The keys that clients operate on. A plan uses the first few. The set is small so that clients conflict, and some
+/// keys share a prefix.
 pub const KEYS: [&str; 6] = ["a/1", "b", "a/2", "a", "c/1/x", "c/1"];
 
-/// Prefixes that clients list, watch and delete.
+/// The prefixes that clients list, watch and delete.
 pub const PREFIXES: [&str; 5] = ["", "a", "a/", "c/", "b"];
 
-/// Key of the guests' settings among the workloads of a plan.
+/// The key under which a plan's `workloads` map stores the settings of the guest programs.
 pub(crate) const GUESTS: &str = "guests";
 
-/// Most hosts in a plan.
+/// The maximum number of hosts in a plan.
 pub const MAX_HOSTS: usize = 4096;
 
 impl Plan {
@@ -319,7 +327,8 @@ impl Plan {
         )
     }
 
-    /// Says how much there is of all that can be [shrunk](crate::shrink), in all datacenters together.
+    /// Describes the size of the plan. The description counts every part that can be [shrunk](crate::shrink), in all
+    /// datacenters together.
     #[must_use]
     pub fn size(&self) -> String {
         let all = || [self].into_iter().chain(self.wan.iter().flat_map(|wan| &wan.others));
@@ -343,29 +352,29 @@ impl Plan {
         parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
     }
 
-    /// Returns the length of a list in the guests' settings.
+    /// Returns the length of the named list in the guest programs' settings.
     fn guest_count(&self, list: &str) -> usize {
         self.workloads.get(GUESTS).and_then(|settings| settings[list].as_array()).map_or(0, Vec::len)
     }
 
-    /// Returns whether nothing goes wrong: there are no faults, and the network loses and damages nothing.
+    /// Returns whether the plan has no faults and its network neither loses nor corrupts messages.
     #[must_use]
     pub fn is_flawless(&self) -> bool {
         self.faults.is_empty() && self.network.loss_ppm + self.network.damage_ppm == 0
     }
 
-    /// Returns whether the option of [access control](crate::workload::access) is on.
+    /// Returns whether [access control](crate::workload::access) is enabled.
     #[must_use]
     pub fn has_access_control(&self) -> bool {
         self.has(ACCESS_KEY)
     }
 
-    /// Returns whether this datacenter depends on another one for its tokens.
+    /// Returns whether this is a secondary datacenter, which gets its ACL tokens from the primary.
     pub(crate) fn is_secondary(&self) -> bool {
         self.has_access_control() && self.datacenter.as_ref().is_some_and(|place| place.number > 0)
     }
 
-    /// Returns whether there is a workload with this key.
+    /// Returns whether the plan has a workload with the given key.
     #[must_use]
     pub fn has(&self, workload: &str) -> bool {
         self.workloads.get(workload).is_some_and(|settings| !settings.is_null())

@@ -1,4 +1,4 @@
-//! Starts and stops of hosts, and the faults of the plan.
+//! Starts, stops and pauses hosts, changes their clocks, and injects the faults that the plan schedules.
 
 use lictor_core::recovery;
 use lictor_core::time::{Duration, Instant};
@@ -7,13 +7,13 @@ use super::fault::Target;
 use super::host::Host;
 use super::trace::Mark;
 use super::workload::HostChange;
-use super::{CheckOutcome, FOR_GOOD, Phase, World, log_event, log_fault};
+use super::{CheckOutcome, PERMANENT, Phase, World, log_event, log_fault};
 use crate::event_log::Kind;
 use crate::event_log::name;
 use crate::event_log::text::{percent, span};
 use crate::{require, violation};
 
-/// Time after which a process that stopped by itself is restarted.
+/// The restart delay for a process that exited on its own.
 const RESTART: Duration = Duration::from_millis(500);
 
 impl World {
@@ -51,13 +51,13 @@ impl World {
             }
         }
         self.log_start(host);
-        let Host { is_scarred, warnings, .. } = &self.hosts[host];
-        // What an operator puts there is answered.
-        // Unlike the runtime, the simulated disk also shows recovery the file that allows another ACL bootstrap.
+        let Host { has_harmless_damage, warnings, .. } = &self.hosts[host];
+        // Warnings about files that an operator created are expected. Unlike the runtime, the simulated disk also
+        // passes the ACL bootstrap reset file to recovery.
         let is_expected =
             |warning: &String| warning.starts_with(recovery::PEERS) || warning.contains("acl-bootstrap-reset");
         require!(
-            *is_scarred || warnings.iter().all(is_expected),
+            *has_harmless_damage || warnings.iter().all(is_expected),
             "disk/no-false-warning",
             [Server(server), Disk],
             "{} warned about damage on an intact disk: {}",
@@ -72,12 +72,13 @@ impl World {
         self.each_workload(|workload, world| workload.handle_host(world, host, HostChange::Started))
     }
 
-    /// Stops a process. If the machine loses power, some of its unsynced data is lost.
+    /// Stops a host's process. If `power` is true, the machine also loses power, which destroys some of its unsynced
+    /// data.
     pub fn stop_host(&mut self, host: usize, power: bool) -> CheckOutcome {
         self.focus(host);
         self.check_log_mark(host)?;
         let target = &mut self.hosts[host];
-        // Only the fault itself takes power from a disk that lies.
+        // A disk that fakes its syncs must lose synced data only in the power loss that is part of that fault.
         target.disk.stop_lying();
         if power {
             target.disk.lose_power(&mut target.disk_rng);
@@ -90,7 +91,8 @@ impl World {
             return Ok(());
         }
         let server = target.server;
-        // The system closes the connections of a process that ends. A machine without power sends nothing.
+        // The operating system closes the connections of a process that exits. A machine that loses power sends
+        // nothing.
         if was_up && !power && !target.plan.client {
             (0..self.hosts.len()).for_each(|other| self.report_disconnection(other, host, None));
         }
@@ -114,7 +116,8 @@ impl World {
         self.each_workload(|workload, world| workload.handle_host(world, host, HostChange::Stopped))
     }
 
-    /// Stops a process after a failed sync. It is restarted soon. Unsynced changes are lost in part, as in a power loss.
+    /// Stops a process after a failed sync and schedules its restart. Some unsynced changes are lost, as in a power
+    /// loss.
     pub(super) fn fail_disk(&mut self, host: usize) -> CheckOutcome {
         self.stop_host(host, true)?;
         self.start_after(RESTART, host);
@@ -134,7 +137,7 @@ impl World {
         *self.stats.faults.entry(fault.name()).or_default() += 1;
         self.note(Mark::Fault, number as u64);
         self.disturb_by_fault(Some(fault.name()));
-        // Those of the simulator tell what they do once they know whom they hit.
+        // Built-in faults log a description themselves, once they have resolved their targets.
         if fault.logs_itself() {
             log_event!(self, Kind::Detail, "injecting the planned fault {}", fault.to_json());
         } else {
@@ -143,11 +146,11 @@ impl World {
         fault.begin(self)
     }
 
-    /// Takes power from all machines at the same time. They return one after the other.
+    /// Cuts power to all machines simultaneously. Each machine restarts after a random delay of at most `down`.
     pub fn lose_all_power(&mut self, down: Duration) -> CheckOutcome {
         log_fault!(self, [], 0, "all hosts lose power and restart within {}", span(down));
         (0..self.hosts.len()).try_for_each(|host| self.check_log_mark(host))?;
-        // All machines lose power before the checks, because data in memory does not count.
+        // Cut power everywhere before running the checks, so that data held only in memory does not count as durable.
         for target in &mut self.hosts {
             target.disk.stop_lying();
             target.disk.lose_power(&mut target.disk_rng);
@@ -180,7 +183,7 @@ impl World {
         Ok(())
     }
 
-    /// Pauses a host: nothing runs, messages wait, and its clock goes on.
+    /// Pauses a host. Its process does not run and incoming messages are queued, but its clock keeps running.
     pub fn pause_host(&mut self, host: usize, pause: Duration) {
         log_fault!(self, [host], pause.as_millis() as u64, "{} is paused", self.title(host));
         let until = self.now + pause;
@@ -191,7 +194,7 @@ impl World {
         });
     }
 
-    /// Stalls the thread of an agent, while other threads answer reads from its last view.
+    /// Stalls an agent's thread. Other threads keep serving reads from the last published view.
     pub fn stall_agent(&mut self, host: usize, pause: Duration) {
         log_fault!(
             self,
@@ -204,7 +207,7 @@ impl World {
         self.hosts[host].stalled_until = self.hosts[host].stalled_until.max(until);
     }
 
-    /// Puts the clock on a machine's wall forward or back. The agent reads it at its start.
+    /// Moves a host's wall clock forward or back by `by_s` seconds. The agent reads the wall clock when it starts.
     pub(crate) fn set_wall_clock(&mut self, host: usize, by_s: i64) {
         log_fault!(self, [host], 0, "the wall clock of {} jumps by {by_s} s", self.title(host));
         let target = &mut self.hosts[host];
@@ -217,7 +220,7 @@ impl World {
         log_fault!(
             self,
             [host],
-            FOR_GOOD,
+            PERMANENT,
             "the clock of {} runs at {} of normal speed",
             self.title(host),
             percent(speed)
@@ -225,12 +228,12 @@ impl World {
         let now = self.now;
         self.hosts[host].clock.set_drift(now, ppm);
         self.log_clock(host, ppm);
-        // The next timeout comes at another time now.
+        // The new clock rate changes when the next timeout fires.
         self.hosts[host].armed = Instant::NEVER;
         self.arm_timer(host);
     }
 
-    /// Resumes a paused host. Waiting calls are served first.
+    /// Resumes a paused host and serves the calls that were queued during the pause.
     pub(super) fn resume(&mut self, host: usize) {
         if self.hosts[host].is_paused(self.now) || self.hosts[host].agent.is_none() {
             return;
@@ -238,7 +241,7 @@ impl World {
         std::mem::take(&mut self.hosts[host].waiting).into_iter().for_each(|call| self.serve(call));
     }
 
-    /// Returns the host that a target means now.
+    /// Resolves a fault's target to a host, based on the current leader.
     pub fn resolve(&mut self, target: Target) -> usize {
         let hosts = self.hosts.len() as u64;
         let leader = self.leader();

@@ -1,6 +1,6 @@
-//! What the simulator itself knows of a run: the committed log as all servers agreed on it, the store that a simple model
-//! makes of it, when it came about, and the clients' operations on keys. Writing the record checks raft's safety.
-//! Workloads and checkers compare with it what agents say.
+//! The simulator's ground truth for a run: the committed log, the commit time of each entry, a reference model of the
+//! store, and the history of key-value operations. Updating the record checks raft's safety properties. Workloads and
+//! checkers compare the agents' responses with the record.
 
 use bytes::Bytes;
 use lictor_core::agent::Agent;
@@ -18,30 +18,30 @@ use super::plan::Plan;
 use super::shared::Shared;
 use crate::stats::Stats;
 
-/// First number of writers that are no operations of the history.
+/// The first writer ID of the range that is reserved for writes outside the history.
 const FIRST_WRITER: usize = 1 << 48;
 
-/// The record of a run.
+/// The ground truth of a run, against which the agents' responses are checked.
 #[derive(Debug)]
 pub(crate) struct Record {
     pub(crate) raft: Watcher,
     pub(crate) model: Model,
-    /// Time at which each entry was first committed.
+    /// The time at which each entry was first committed.
     committed_at: Vec<Instant>,
-    /// Indexes that clients have seen.
+    /// The indexes that clients have seen.
     pub(crate) reads: Reads,
-    /// What clients were promised about their sessions.
+    /// The guarantees that clients have received about their sessions.
     pub(crate) promises: Promises,
-    /// Time at which the last fault ended.
+    /// The time at which the last fault ended.
     pub(crate) liveness_since: Option<Instant>,
-    /// Operations on keys, whose order is checked at the end.
+    /// The key-value operations, whose ordering is checked at the end of the run.
     pub(crate) history: Vec<Op>,
     next_writer: usize,
     /// All committed commands; `None` if no checker needs them.
     commands: Option<Vec<(Index, Bytes)>>,
-    /// Number of commands that the checker of access control has taken.
+    /// The number of commands that the access control checker has consumed.
     taken: usize,
-    /// State that workloads and checkers share with those of the other datacenters.
+    /// The state that the workloads and checkers of all datacenters share.
     pub(crate) shared: Shared,
 }
 
@@ -62,7 +62,8 @@ impl Record {
         }
     }
 
-    /// Records a step of a server's agent, or its start.
+    /// Records the state of a server's agent after a step. If `has_started` is true, the agent has just started
+    /// instead.
     pub(super) fn observe(&mut self, now: Instant, server: usize, agent: &Agent, has_started: bool) -> CheckOutcome {
         let (status, raft) = (agent.raft_status(), agent.raft());
         let fresh = match has_started {
@@ -80,19 +81,20 @@ impl Record {
         Ok(())
     }
 
-    /// Returns the commands that were committed since the last call, if the plan has access control.
+    /// Returns the commands that were committed since the last call. Commands are returned only if the plan has access
+    /// control.
     pub(crate) fn take_commands(&mut self) -> Vec<(Index, Bytes)> {
         let fresh = self.commands()[self.taken..].to_vec();
         self.taken += fresh.len();
         fresh
     }
 
-    /// Returns all committed commands that were kept.
+    /// Returns all committed commands that have been retained.
     pub(crate) fn commands(&self) -> &[(Index, Bytes)] {
         self.commands.as_deref().unwrap_or_default()
     }
 
-    /// Keeps all commands that are committed from now on.
+    /// Starts retaining committed commands.
     pub(crate) fn keep_commands(&mut self) {
         self.commands.get_or_insert_default();
     }
@@ -102,18 +104,18 @@ impl Record {
         self.committed_at[index.0 as usize - 1]
     }
 
-    /// Returns the number of the next operation in the history. A put writes a value of this number.
+    /// Returns the ID of the next operation in the history. A put derives its value from this ID.
     pub(crate) fn next_op(&self) -> OpId {
         self.history.len()
     }
 
-    /// Returns the first of `count` numbers for values that a call outside of the history writes.
+    /// Reserves `count` writer IDs for writes outside the history, and returns the first ID.
     pub(crate) fn new_writers(&mut self, count: usize) -> usize {
         self.next_writer += count;
         self.next_writer - count
     }
 
-    /// Adds the record's counts at the end of a run.
+    /// Copies the record's counters into `stats` at the end of a run.
     pub(super) fn count(&self, stats: &mut Stats) {
         stats.elections = self.raft.elections;
         stats.inherited_logs = self.raft.inherited;

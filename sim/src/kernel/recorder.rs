@@ -1,4 +1,4 @@
-//! Writes the [event log](crate::event_log) of a run, and marks the events that a violation rests on.
+//! Writes the [event log](crate::event_log) of a run, and marks the events that are evidence for a violation.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,34 +12,35 @@ use lictor_core::raft::{self, MessageKind, Status, StepDown};
 use lictor_core::rpc::{Body, Forward, ForwardOutcome};
 use lictor_core::time::{Duration, Instant};
 
-use super::abroad::datacenter_at;
 use super::calls::describe_answer;
 use super::history::{Op, OpId, Outcome, entries_of, read_options, writer_of};
 use super::holders::Holders;
 use super::plan::KEYS;
+use super::remote::datacenter_at;
 use super::{Answer, World};
 use crate::event_log::{Event, HostState, Kind, Level, LogChange, Part, Recording, Role, name, request, text};
 
-/// Duration of a fault that stays, in milliseconds.
-pub(crate) const FOR_GOOD: u64 = u64::MAX;
+/// The special duration that marks a fault as permanent, in milliseconds.
+pub(crate) const PERMANENT: u64 = u64::MAX;
 
-/// Events so far, and what is needed to tell what is new.
+/// The events recorded so far. The recorder also keeps the previous state, so that it can detect changes.
 #[derive(Debug)]
 pub(super) struct Recorder {
     level: Level,
     pub(super) events: Vec<Event>,
     pub(super) holders: Holders,
-    /// Names that workloads have given their clients, by the numbers of the workload and the client.
+    /// The names that workloads have given their clients, keyed by workload index and client index.
     pub(super) clients: BTreeMap<(usize, usize), String>,
-    /// State of each running server after its last step.
+    /// The raft status of each running server after its last step.
     statuses: BTreeMap<usize, Status>,
-    /// Index of the last committed configuration.
+    /// The index of the last committed configuration.
     members: Index,
-    /// Whether each member of the pool was last said to be gone, by anybody.
+    /// For each member of the gossip pool, whether the member has failed or left. The latest report from any agent
+    /// determines the value.
     is_gone: BTreeMap<String, bool>,
-    /// Call of each operation of the history.
+    /// The call ID of each operation in the history.
     calls: Vec<CallId>,
-    /// Calls that were the first to show clients an index.
+    /// For each index, the first call that revealed the index to a client.
     first_to_show: BTreeMap<Index, CallId>,
 }
 
@@ -59,8 +60,8 @@ impl Recorder {
     }
 }
 
-/// Adds an event of a kind to the event log, if that has such events. The text is formatted only then. The event concerns the hosts
-/// that the text names.
+/// Adds an event to the event log. The event is attributed to the hosts that its text names. If the log level excludes
+/// the event's kind, the macro does nothing and does not format the text.
 macro_rules! log_event {
     ($world:expr, $kind:expr, $($text:tt)+) => {{
         let kind = $kind;
@@ -72,7 +73,8 @@ macro_rules! log_event {
 }
 pub(crate) use log_event;
 
-/// Adds a fault to the event log, with the hosts that it hits (none for all) and its duration in milliseconds.
+/// Adds a fault to the event log. Takes the affected hosts and the duration in milliseconds. An empty list of hosts
+/// means all hosts.
 macro_rules! log_fault {
     ($world:expr, $hosts:expr, $ms:expr, $($text:tt)+) => {
         if $world.records($crate::event_log::Level::Cluster) {
@@ -84,18 +86,18 @@ macro_rules! log_fault {
 pub(crate) use log_fault;
 
 impl World {
-    /// Adds a line to the event log, if there is one. It stands among those of clients.
+    /// Adds a line to the event log as a client event. Does nothing if no event log is being recorded.
     pub fn log_line(&mut self, line: &str) {
         log_event!(self, Kind::Client, "{line}");
     }
 
-    /// Names a call that the violation contradicts, so that the story of the failure shows it. A checker or a workload does so before it
-    /// returns its error.
+    /// Marks a call as evidence for a violation, so that the failure report shows the call. Checkers and workloads call
+    /// this method before they return their error.
     pub fn cite(&mut self, call: CallId) {
         self.mark_call(call, Part::Evidence);
     }
 
-    /// Sets the name under which the event log shows the calls and the locks of a client of the running workload.
+    /// Names a client of the running workload. The event log shows the client's calls and locks under this name.
     pub fn name_client(&mut self, client: usize, name: &str) {
         if let (Some(recorder), Some(workload)) = (&mut self.recorder, self.running) {
             recorder.clients.insert((workload, client), name.to_owned());
@@ -107,13 +109,13 @@ impl World {
         self.recorder.as_ref().is_some_and(|recorder| recorder.level >= level)
     }
 
-    /// Returns a text as people read it: values are cut, and servers are named after their hosts.
+    /// Makes text easier to read by truncating values and naming servers after their hosts.
     pub(crate) fn readable(&self, text: &str) -> String {
         let text = text::name_peers(&text::cut_values(text), self.datacenter());
         text::rename_servers(&text, &self.host_of)
     }
 
-    /// Returns the name of a host, and whether it leads.
+    /// Returns the name of a host, followed by "(the leader)" if the host is the leader.
     pub(crate) fn title(&self, host: usize) -> String {
         format!("{}{}", name(host), if self.leader() == Some(host) { " (the leader)" } else { "" })
     }
@@ -127,7 +129,7 @@ impl World {
         let (text, lasts) = (self.readable(text), Duration::from_millis(ms));
         let (until, text) = match ms {
             0 => (self.now, text),
-            FOR_GOOD => (Instant::NEVER, text),
+            PERMANENT => (Instant::NEVER, text),
             _ => {
                 let heal = Instant::from_millis(self.plan.fault_ms).max(self.now);
                 let until = (self.now + lasts).min(heal);
@@ -148,12 +150,12 @@ impl World {
         self.plan.datacenter.as_ref().map(|datacenter| datacenter.number)
     }
 
-    /// Returns the state of raft on a host, if that is a server and runs.
+    /// Returns a host's raft status, or `None` if the host is not a running server.
     fn status(&self, host: usize) -> Option<Status> {
         self.agent(host).filter(|_| !self.hosts[host].plan.client).map(Agent::raft_status)
     }
 
-    /// Records the start of an agent, with what it found on its disk.
+    /// Records the start of an agent and the state that it recovered from disk.
     pub(super) fn log_start(&mut self, host: usize) {
         let status = self.status(host);
         let Some(recorder) = &mut self.recorder else { return };
@@ -162,13 +164,14 @@ impl World {
         let Some(status) = status else { return log_event!(self, Kind::Up, "{} starts{server}", name(host)) };
         let vote = status.vote.map_or_else(|| "no vote cast".to_owned(), |vote| format!("voted for {vote}"));
         let Status { term, last, .. } = status;
-        // Its first role is news, too.
+        // Clear the role, so that `log_step` also logs the initial role.
         recorder.statuses.insert(host, Status { role: "", ..status });
         log_event!(self, Kind::Up, "{} starts{server} in term {term} ({vote}, last log entry {last})", name(host));
         self.log_step(host);
     }
 
-    /// Records what a step has changed of a server's role, vote and log. Notices would come too late: the checkers run before them.
+    /// Records how a step changed a server's role, vote and log. The agent's notices cannot be used for this, because
+    /// the checkers run before the notices are handled.
     pub(super) fn log_step(&mut self, host: usize) {
         if self.recorder.is_none() {
             return;
@@ -224,7 +227,7 @@ impl World {
         log(LogChange::Committed, before.commit, now.commit, &|entries| format!("commits {entries}"));
     }
 
-    /// Records the committed members, if the step of a host has changed them.
+    /// Records the committed raft configuration if the host's last step changed it.
     pub(super) fn log_members(&mut self, host: usize) {
         let Some(recorder) = &mut self.recorder else { return };
         let index = self.record.raft.members_index();
@@ -235,11 +238,11 @@ impl World {
         }
     }
 
-    /// Records what an agent reports to its operator.
+    /// Records a notice, which is a message from an agent to its operator.
     pub(super) fn log_notice(&mut self, host: usize, notice: &Notice) {
         let Some(recorder) = &mut self.recorder else { return };
         let me = name(host);
-        // All members say the same of one that comes or goes. The first one is enough for a reader.
+        // Every agent reports the same join or departure, so log all but the first report as details.
         let mut kind_of = |member: &String, is_gone: bool| {
             let was_gone = recorder.is_gone.insert(member.clone(), is_gone).unwrap_or(false);
             if was_gone == is_gone { Kind::Detail } else { Kind::Members }
@@ -279,7 +282,8 @@ impl World {
         }
     }
 
-    /// Records a message. `to` is a host of this datacenter, or else an address.
+    /// Records a message. `to` is `Ok(host)` if the receiver is a host in this datacenter, and `Err(address)`
+    /// otherwise.
     pub(super) fn log_message(
         &mut self,
         from: usize,
@@ -319,7 +323,7 @@ impl World {
         self.log(Kind::Message { to: to.ok(), is_election, arrivals }, &format!("{} -> {receiver} {text}", name(from)));
     }
 
-    /// Records that a message which is due now does not arrive: its receiver is down or cut off.
+    /// Marks a message as lost on arrival, because the receiver is down or partitioned.
     pub(super) fn log_loss(&mut self, from: usize, host: usize) {
         let now = Some(self.now);
         let Some(recorder) = self.recorder.as_mut().filter(|recorder| recorder.level >= Level::Messages) else {
@@ -336,21 +340,22 @@ impl World {
         }
     }
 
-    /// Records the call of the history's next operation.
+    /// Records the call ID of the next operation in the history.
     pub(super) fn log_operation(&mut self, call: CallId) {
         if let Some(recorder) = &mut self.recorder {
             recorder.calls.push(call);
         }
     }
 
-    /// Records the highest index that clients know after the end of a call.
+    /// Records which call revealed the highest index that clients have seen. Does nothing if an earlier call already
+    /// revealed that index.
     pub(super) fn log_shown(&mut self, call: CallId) {
         if let Some(recorder) = &mut self.recorder {
             recorder.first_to_show.entry(self.record.reads.highest()).or_insert(call);
         }
     }
 
-    /// Marks the last event as the violation, if it is a message.
+    /// Marks the last event as the violation, if that event is a message.
     pub(super) fn blame_message(&mut self) {
         let last = self.recorder.as_mut().and_then(|recorder| recorder.events.last_mut());
         if let Some(event) = last.filter(|event| matches!(event.kind, Kind::Message { .. })) {
@@ -358,7 +363,7 @@ impl World {
         }
     }
 
-    /// Marks the end of a call, or its beginning if it has not ended.
+    /// Tags a call's response event with `part`. If the call has not completed, tags the request event instead.
     pub(super) fn mark_call(&mut self, call: CallId, part: Part) {
         let Some(recorder) = &mut self.recorder else { return };
         let is_of_call = |kind| matches!(kind, Kind::Call { id } | Kind::Answer { id, .. } if id == call);
@@ -367,15 +372,18 @@ impl World {
         }
     }
 
-    /// Marks an operation of the history.
+    /// Looks up the call of an operation in the history, and tags the call with `part`.
     pub(crate) fn mark_operation(&mut self, op: OpId, part: Part) {
         if let Some(call) = self.recorder.as_ref().and_then(|recorder| recorder.calls.get(op)) {
             self.mark_call(*call, part);
         }
     }
 
-    /// Marks an operation as the violation. A read is held against the write whose value it shows, the last write that it should show,
-    /// and the call by which clients knew better.
+    /// Marks an operation as the violation. For a read, also marks this evidence:
+    ///
+    /// - the write whose value the read returned;
+    /// - the last write that the read should have seen;
+    /// - the call that had already revealed a newer index.
     pub(crate) fn blame_operation(&mut self, id: OpId, outcome: Option<&Outcome>) {
         self.mark_operation(id, Part::Violation);
         let (Some(recorder), history) = (&self.recorder, &self.record.history) else { return };
@@ -386,7 +394,7 @@ impl World {
             _ => None,
         };
         let newest = entries.and_then(|entries| entries.iter().max_by_key(|entry| entry.modify_index));
-        // A blocked read answers for the time until its end.
+        // A blocking read must reflect the writes that completed while it was blocked.
         let due = if op.blocks().is_some() { self.now } else { op.invoked };
         let last = |is_wanted: &dyn Fn(&Op) -> bool| {
             let answered = history.iter().enumerate().filter_map(|(id, other)| match &other.end {
@@ -401,22 +409,22 @@ impl World {
         let mut evidence = vec![newest.and_then(|entry| writer_of(&entry.value))];
         evidence.push(last(&|other| other.has_written() && overlaps(other)));
         if op.end.is_none() && outcome.is_none() {
-            // The write that should have ended it may not be acknowledged yet.
+            // The write that should have woken the read may not be acknowledged yet.
             let rows = KEYS.iter().filter(|key| op.concerns(key.as_bytes()));
             let rows = rows.filter_map(|key| self.record.model.row(&Bytes::from_static(key.as_bytes())));
             evidence.push(rows.max_by_key(|(index, _)| *index).and_then(|(_, row)| writer_of(&row.value)));
         }
-        let knew_better = if read.consistency == Consistency::Stale {
+        let revealing_call = if read.consistency == Consistency::Stale {
             evidence.push(last(&|other| is_stale(other) && other.host == op.host).filter(|_| outcome.is_some()));
             None
         } else {
             recorder.first_to_show.get(&op.floor).copied().filter(|_| op.floor > Index(0) && outcome.is_some())
         };
         evidence.into_iter().flatten().for_each(|op| self.mark_operation(op, Part::Evidence));
-        knew_better.into_iter().for_each(|call| self.cite(call));
+        revealing_call.into_iter().for_each(|call| self.cite(call));
     }
 
-    /// Ends the recording, and returns it.
+    /// Stops recording and returns the recording.
     pub(crate) fn take_recording(&mut self) -> Recording {
         let Some(recorder) = self.recorder.take() else { return Recording::default() };
         let state = |host: usize| {
@@ -441,13 +449,13 @@ mod tests {
     use crate::kernel::plan::Plan;
 
     #[test]
-    fn stale_read_is_held_against_the_write_that_it_misses() {
+    fn stale_read_cites_the_missed_write_as_evidence() {
         let file =
             std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/plans/slow-clock.json")).unwrap();
         let plan: Plan = serde_json::from_str(&file).unwrap();
         let (workloads, checkers) = (crate::workload::of(&plan).unwrap(), crate::check::standard(&plan));
         let mut world = World::new(&plan, Some(Level::Cluster), workloads, checkers);
-        // That checker would end the run before any client is harmed.
+        // Remove the lease checker, which would end the run before any client sees a stale read.
         world.checkers.iter_mut().for_each(|checker| drop(checker.take_if(|checker| checker.name() == "Leases")));
         world.begin().unwrap();
         let why = std::iter::from_fn(|| world.next().map(|_| world.step())).find_map(Result::err).unwrap();

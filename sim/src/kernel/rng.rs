@@ -1,59 +1,60 @@
-//! Seeded random numbers. Each purpose has a stream of its own, so that one more draw for the network does not change
-//! what a client does next. Thus similar plans run similarly, and a schedule of faults can be reduced.
+//! Seeded random number streams. Each purpose has a separate stream, so an extra random choice in the network does not
+//! change what a client does next. Similar plans therefore produce similar runs, which makes it possible to shrink a
+//! fault schedule.
 
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
-/// Purpose of a stream of random numbers.
+/// The purpose of a random number stream.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Stream {
-    /// The plan.
+    /// Generation of the plan.
     Plan,
-    /// Latencies and losses.
+    /// Network latencies and losses.
     Network,
-    /// Targets and details of faults.
+    /// The targets and parameters of faults.
     Faults,
-    /// Whether gossip is encrypted, and what strangers do then.
-    Strangers,
-    /// A host's processing times, and its agents' seeds.
+    /// Whether gossip is encrypted, and how unknown peers behave if it is.
+    UnknownPeers,
+    /// A host's processing times and the seeds of its agents.
     Host(usize),
     /// A host's disk.
     Disk(usize),
-    /// A client, or another part, of the workload of this name.
+    /// One component of the named workload, such as a client.
     Workload(&'static str, usize),
 }
 
-/// Returns the random numbers for a purpose.
+/// Returns the random number generator for the given seed and purpose.
 pub(crate) fn stream(seed: u64, stream: Stream) -> Rng {
     let (kind, number) = match stream {
         Stream::Plan => (1, 0),
         Stream::Network => (2, 0),
         Stream::Faults => (3, 0),
-        Stream::Strangers => (6, 0),
+        Stream::UnknownPeers => (6, 0),
         Stream::Host(n) => (4, n),
         Stream::Disk(n) => (5, n),
-        // Above the numbers of the kernel's purposes.
+        // Setting bit 32 avoids collisions with the kernel's stream numbers.
         Stream::Workload(name, n) => (u64::from(crc32c::crc32c(name.as_bytes())) | 1 << 32, n),
     };
     let mut root = Rng::seeded(seed ^ kind.rotate_right(8) ^ ((number as u64) << 40));
     Rng::seeded(root.u64())
 }
 
-/// Draws that the simulator often makes.
+/// Helpers for the random choices that the simulator makes most often.
 pub(crate) trait RngExt {
-    /// Returns a number from `low` up to and including `high`.
+    /// Returns a random number in `low..=high`.
     fn between(&mut self, low: u64, high: u64) -> u64;
 
-    /// Returns true with a probability in parts per million.
+    /// Returns `true` with the given probability, in parts per million.
     fn chance_ppm(&mut self, ppm: u32) -> bool;
 
-    /// Returns true with a probability in percent.
+    /// Returns `true` with the given probability, in percent.
     fn percent(&mut self, percent: u64) -> bool;
 
-    /// Returns a duration from `low` up to and including `high` microseconds.
+    /// Returns a random duration within an inclusive range of microseconds.
     fn micros(&mut self, range: (u64, u64)) -> Duration;
 
-    /// Returns one of the elements.
+    /// Returns a random element of the slice.
     fn pick<'a, T>(&mut self, of: &'a [T]) -> &'a T;
 }
 
@@ -63,7 +64,7 @@ impl RngExt for Rng {
     }
 
     fn chance_ppm(&mut self, ppm: u32) -> bool {
-        // Most probabilities are zero: do not spend a draw on them.
+        // Most probabilities are zero, so avoid consuming a random number for them.
         ppm > 0 && self.below(1_000_000) < u64::from(ppm)
     }
 

@@ -1,60 +1,61 @@
-//! Hash of everything that happened in a run: which event, when, with what content, in which order. Two runs with the
-//! same hash were the same run. madsim's own determinism check covers only its random numbers.
+//! A hash of all events in a run. The hash covers each event's kind, time and content, and the order of the events.
+//! Comparing the hashes of two runs checks that the simulation is deterministic. madsim also has a determinism check,
+//! but that check covers only madsim's random numbers.
 
 use std::fmt;
 
-/// Kind of an event in the trace.
+/// The kind of an event in the trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Mark {
-    /// An agent's step.
+    /// An agent runs a step.
     Step,
-    /// A message between agents is sent, …
+    /// An agent sends a message to another agent.
     Message,
-    /// … to an address that nobody uses, …
+    /// An agent sends a message to an unused address.
     LostMessage,
-    /// … or it arrives.
+    /// A message arrives at an agent.
     Delivery,
-    /// A gossip packet is sent, …
+    /// An agent sends a gossip packet.
     Packet,
-    /// … or it arrives, …
+    /// A gossip packet arrives at an agent.
     PacketDelivery,
-    /// … or its sender learns that it could not be delivered.
+    /// An agent learns that its gossip packet could not be delivered.
     Unreachable,
-    /// A write of the log.
+    /// An agent writes to its log.
     Write,
-    /// Writes are durable.
+    /// A disk sync makes writes durable.
     Sync,
-    /// A request for disk space, …
+    /// An agent requests disk space.
     Reserve,
-    /// … and its answer.
+    /// A request for disk space completes.
     Reserved,
-    /// A file task, …
+    /// An agent submits a file task.
     FileTask,
-    /// … and its end.
+    /// A file task completes.
     FileTaskDone,
-    /// A host's start, …
+    /// A host starts.
     Start,
-    /// … its stop, …
+    /// A host stops.
     Stop,
-    /// … or a change of its disk or address.
+    /// A host's disk or address is replaced.
     Replace,
-    /// A client's call, …
+    /// A client sends a call.
     Call,
-    /// … and its end.
+    /// A client's call completes.
     Answer,
-    /// A fault of the plan.
+    /// A planned fault begins.
     Fault,
-    /// Something that a fault has scheduled.
+    /// A fault's scheduled action runs.
     Action,
-    /// The end of all faults.
+    /// All faults end.
     Heal,
-    /// Something that only a workload knows.
+    /// A workload-specific event occurs.
     Workload,
 }
 
-/// Running hash. It is not cryptographic: a multiplication and a fold for each word, equal on every machine and in
-/// every build.
+/// A running, non-cryptographic hash of a run's events. Each word is mixed in with a multiplication and a fold, so the
+/// result is the same on every machine and in every build.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trace {
     state: u64,
@@ -68,20 +69,20 @@ impl Default for Trace {
 }
 
 impl Trace {
-    /// Adds an event: its time, its kind, and its subject.
+    /// Adds an event to the hash, given its time, kind and subject.
     pub fn event(&mut self, at_nanos: u64, mark: Mark, subject: u64) {
         self.events += 1;
         self.word(at_nanos);
         self.word((mark as u64) << 56 ^ subject);
     }
 
-    /// Adds a word of the last event's content.
+    /// Adds one word to the content of the last event.
     pub fn word(&mut self, word: u64) {
         let product = u128::from(self.state ^ word) * 0xd6e8_feb8_6659_fd93_u128;
         self.state = (product as u64) ^ ((product >> 64) as u64) ^ 0xa076_1d64_78bd_642f;
     }
 
-    /// Adds content of any length to the last event.
+    /// Adds a byte string to the content of the last event.
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.word(bytes.len() as u64 ^ u64::from(crc32c::crc32c(bytes)) << 32);
     }

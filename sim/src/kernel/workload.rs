@@ -11,108 +11,109 @@ use lictor_core::time::Duration;
 use super::{Answer, CheckOutcome, Checker, OpenCall, World};
 use crate::stats::Counts;
 
-/// Clients, users or operators of a cluster.
+/// A source of activity in a simulated cluster, such as clients, users or operators.
 ///
-/// A workload is absent from the world while one of its functions runs. How its calls end, it learns later, by
-/// [`handle_answer`](Self::handle_answer).
+/// The kernel takes a workload out of the world while one of the workload's methods runs. The results of the workload's
+/// calls are delivered later, through [`handle_answer`](Self::handle_answer).
 pub trait Workload: fmt::Debug + Send {
-    /// Returns its name in the event log.
+    /// Returns the workload's name for the event log.
     fn name(&self) -> &'static str;
 
     /// Changes the configuration of an agent before the run.
     fn configure(&self, _host: usize, _config: &mut Config) {}
 
-    /// Returns the checkers that it brings along.
+    /// Returns the checkers that this workload adds to the run.
     fn checkers(&self) -> Vec<Box<dyn Checker>> {
         Vec::new()
     }
 
-    /// Begins, after all hosts have started.
+    /// Starts the workload. The kernel calls this method after all hosts have started.
     ///
     /// # Errors
-    /// All functions return an error with a sentence if they find a violation.
+    /// Every fallible method of this trait returns a description of the violation if it detects one.
     fn begin(&mut self, world: &mut World) -> CheckOutcome;
 
-    /// Handles a timer that it has set.
+    /// Handles the expiry of a timer that this workload set.
     fn handle_timer(&mut self, _world: &mut World, _timer: u64) -> CheckOutcome {
         Ok(())
     }
 
-    /// Handles the end of a call that it has sent.
+    /// Handles the result of a call that this workload sent.
     fn handle_answer(&mut self, _world: &mut World, _id: CallId, _call: OpenCall, _answer: Answer) -> CheckOutcome {
         Ok(())
     }
 
-    /// Handles a change of a host.
+    /// Handles a change of a host: a start, a stop or a wiped disk.
     fn handle_host(&mut self, _world: &mut World, _host: usize, _change: HostChange) -> CheckOutcome {
         Ok(())
     }
 
-    /// Handles an agent's request for a command that it runs.
+    /// Handles an agent's request to start or control a child process.
     fn handle_child(&mut self, _world: &mut World, _host: usize, _action: &Action) -> CheckOutcome {
         Ok(())
     }
 
-    /// Handles an agent's request to start or cancel a run of a health check. A run that no workload answers times out.
+    /// Handles an agent's request to start or cancel a health check run. The run times out if no workload answers it.
     fn handle_check_run(&mut self, _world: &mut World, _host: usize, _event: CheckRunEvent<'_>) -> CheckOutcome {
         Ok(())
     }
 
-    /// Handles an agent's request to fetch the keys of an auth method. A fetch that no workload answers times out.
+    /// Handles an agent's request to fetch the keys of an auth method. The fetch times out if no workload answers it.
     fn handle_fetch(&mut self, _world: &mut World, _host: usize, _fetch: &Fetch) -> CheckOutcome {
         Ok(())
     }
 
-    /// Handles what an agent reports to its operator.
+    /// Handles a notice, which is a message from an agent to its operator.
     fn handle_notice(&mut self, _world: &mut World, _host: usize, _notice: &Notice) -> CheckOutcome {
         Ok(())
     }
 
-    /// Handles the end of all faults. Clients go on for a while.
+    /// Handles the end of all faults. Clients keep running for a while afterwards.
     fn handle_heal(&mut self, _world: &mut World) -> CheckOutcome {
         Ok(())
     }
 
-    /// Stops all clients for good.
+    /// Stops all of the workload's clients permanently.
     fn stop(&mut self, _world: &mut World) -> CheckOutcome {
         Ok(())
     }
 
-    /// Returns the time after [`stop`](Self::stop) in which the store may still change because of it.
+    /// Returns how long this workload may keep changing the store after [`stop`](Self::stop).
     fn time_to_finish(&self, _world: &World) -> Duration {
         Duration::ZERO
     }
 
-    /// Checks that the cluster has come to the state that it must reach in the end. It has
-    /// [a while](Self::time_to_converge) for that.
+    /// Checks that the cluster has reached the expected final state. The kernel retries the check until [its
+    /// deadline](Self::time_to_converge).
     fn check_convergence(&mut self, _world: &mut World) -> CheckOutcome {
         Ok(())
     }
 
-    /// Returns the time after the last write by which [`check_convergence`](Self::check_convergence) must succeed.
+    /// Returns the time limit for [`check_convergence`](Self::check_convergence) to succeed, measured from the last
+    /// write.
     fn time_to_converge(&self, _world: &World) -> Duration {
         Duration::ZERO
     }
 
-    /// Checks after the end what must not have happened at all.
+    /// Checks the workload's safety properties after the run has ended.
     fn check_end(&mut self, _world: &mut World) -> CheckOutcome {
         Ok(())
     }
 
-    /// Returns counts of what it did, each group with its title in summaries.
+    /// Returns the workload's counters in groups. Each group has a title, which is shown in summaries.
     fn counts(&self) -> Vec<(&'static str, Counts)> {
         Vec::new()
     }
 }
 
-/// Change of a host.
+/// A change in the state of a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HostChange {
-    /// Its agent has started.
+    /// The host's agent has started.
     Started,
-    /// Its agent has stopped.
+    /// The host's agent has stopped.
     Stopped,
-    /// It has an empty disk.
+    /// The host's disk has been wiped.
     Wiped,
 }
 
@@ -120,7 +121,7 @@ pub enum HostChange {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum CheckRunEvent<'a> {
-    /// The agent asks for a run.
+    /// The agent requests a run of the check.
     Started(&'a CheckRun),
     /// The agent is about to receive the result of a run. Only checkers see this event.
     Finished(CheckRunId, &'a CheckResult),

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The execution count of each instrumented line, by file name relative to the workspace and by line number.
+/// The execution count of each instrumented line, keyed by file name and line number. File names are relative to the
+/// workspace.
 #[derive(Debug, Default)]
 pub(crate) struct Lines(pub(super) BTreeMap<String, BTreeMap<usize, u64>>);
 
@@ -45,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_of_the_workspace_are_summed() {
+    fn counts_of_workspace_files_are_summed() {
         let text = "SF:/w/core/a.rs\nFNDA:4,f\nDA:3,4\nDA:4,0\nend_of_record\nSF:/other/b.rs\nDA:1,1\nend_of_record\n";
         let mut lines = Lines::parse(text, Path::new("/w"));
         lines.add(&Lines::parse("SF:/w/core/a.rs\nDA:3,1\n", Path::new("/w")));

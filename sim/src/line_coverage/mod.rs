@@ -15,21 +15,22 @@ pub(crate) use lcov::Lines;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Number of seeds of each scenario
+    /// Number of seeds to run for each scenario
     #[arg(long, default_value_t = 40)]
     seeds: u64,
-    /// Run only these scenarios, and reuse the last profiles of the others
+    /// Run only these scenarios. The other scenarios reuse their last profiles
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     only: Vec<String>,
-    /// Folder that contains `llvm-profdata` and `llvm-cov` of the compiler's LLVM version [default: search the PATH]
+    /// Folder that contains `llvm-profdata` and `llvm-cov`. Both tools must match the compiler's LLVM version [default:
+    /// search the PATH]
     #[arg(long, value_name = "FOLDER")]
     llvm: Option<PathBuf>,
-    /// Also print the lines that never ran in the files whose paths start with this prefix
+    /// Also print the lines that never ran. Only files whose paths start with this prefix are shown
     #[arg(long, value_name = "PREFIX")]
     lines: Option<String>,
 }
 
-/// Returns the scenarios that are measured. `bench` only repeats `kv`.
+/// Returns the scenarios to measure. `bench` is left out, because it only repeats `kv`.
 fn scenarios() -> impl Iterator<Item = &'static str> {
     SCENARIOS.iter().map(|scenario| scenario.name).filter(|name| *name != "bench")
 }
@@ -58,7 +59,7 @@ pub(crate) fn run(args: &Args) -> Result<(), String> {
     Ok(())
 }
 
-/// Reads the profile of each scenario that the last measurement left.
+/// Reads each scenario's profile from the last coverage run.
 pub(crate) fn by_scenario(root: &Path) -> Result<Vec<(&'static str, Lines)>, String> {
     let read = |name| {
         let path = folder(root).join(format!("{name}.lcov"));

@@ -20,7 +20,7 @@ pub(super) struct Profiler {
 }
 
 impl Profiler {
-    /// Builds the simulator below `folder`. Fails before the build if the LLVM tools are missing.
+    /// Builds the instrumented simulator in `folder`. Fails before the build if the LLVM tools are missing.
     pub(super) fn build(root: &Path, folder: PathBuf, llvm: Option<PathBuf>) -> Result<Self, String> {
         let profiler = Self { folder, llvm };
         for tool in ["llvm-profdata", "llvm-cov"] {
@@ -36,12 +36,13 @@ impl Profiler {
         complain!("building an instrumented simulator in {}", profiler.folder.display());
         let mut cargo = crate::workspace::cargo(root, &profiler.folder.join("build"));
         cargo.args(["build", "-p", "lictor-sim", "--profile", "quick", "--locked"]);
-        // Build scripts are instrumented too, and would leave their profiles among the sources.
+        // Build scripts are instrumented too, and would write their profiles into the source tree.
         output(cargo.env("RUSTC_WORKSPACE_WRAPPER", wrapper).env("LLVM_PROFILE_FILE", "/dev/null"))?;
         Ok(profiler)
     }
 
-    /// Profiles the scenarios, one process on each processor. Threads of one process would contend for the counters.
+    /// Profiles the scenarios with one process per CPU. Threads within one process would contend for the coverage
+    /// counters.
     pub(super) fn run_all(&self, scenarios: Vec<&str>, seeds: u64) -> Result<(), String> {
         let queue = Mutex::new(scenarios.into_iter());
         let next = || queue.lock().expect("no thread panics while it holds the queue").next();

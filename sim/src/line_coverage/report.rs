@@ -1,4 +1,5 @@
-//! The coverage report: the functions that never ran, and the share of executed lines in each part of the product.
+//! Formats the coverage report. The report lists the functions that never ran, and the share of executed lines in each
+//! part of Lictor.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -6,17 +7,18 @@ use std::fmt::Write as _;
 use super::Lines;
 use crate::outline::{begins_formatting, begins_function, blocks};
 
-/// Folders of the product crates that the simulator links.
+/// The folders of the production crates that the simulator links.
 const CRATES: [&str; 6] = ["core/base", "core/raft", "core/gossip", "core/engine", "http/api", "http/client"];
 
-/// Numbers of executed lines and of all instrumented lines.
+/// The number of executed lines and the total number of instrumented lines.
 #[derive(Clone, Copy, Debug, Default)]
 struct Share {
     executed: usize,
     all: usize,
 }
 
-/// Returns the row of the table that a file belongs to: its crate, or its top-level folder in the engine.
+/// Returns the name of the table row that a file belongs to. Each crate has one row. The engine is the exception, with
+/// one row for each top-level module folder.
 fn part(file: &str) -> Option<String> {
     let (folder, inside) = file.split_once("/src/").filter(|(folder, _)| CRATES.contains(folder))?;
     Some(match inside.split_once('/') {
@@ -25,7 +27,8 @@ fn part(file: &str) -> Option<String> {
     })
 }
 
-/// Returns the report. `read` returns the source of a file. Implementations of `Display` and `Debug` are not counted.
+/// Formats the coverage report, using `read` to load source files. Implementations of `Display` and `Debug` are not
+/// counted.
 pub(super) fn report(
     lines: &Lines,
     read: impl Fn(&str) -> Result<String, String>,

@@ -1,4 +1,4 @@
-//! Builds of the copy, all in one target folder.
+//! Builds the workspace copy for the `mutants` command. All builds share one target folder.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -6,7 +6,7 @@ use std::process::Command;
 use super::merge::{Files, Merged};
 use super::tree::Tree;
 
-/// Arguments of every build.
+/// The cargo arguments that every build uses.
 const ARGUMENTS: [&str; 3] = ["--locked", "--message-format", "short"];
 
 #[derive(Debug)]
@@ -20,15 +20,16 @@ impl<'a> Builds<'a> {
         Self { tree, target }
     }
 
-    /// Builds the simulator with all bugs in it that can be turned on, and copies it. Returns the numbers of these bugs.
+    /// Builds one simulator that contains many bugs, and copies the binary to `copy`. The build includes every bug that
+    /// can be switched on at runtime. Returns the numbers of the included bugs.
     ///
-    /// Where the compiler finds an error, the bugs of that function are left out.
+    /// If a function fails to compile, its bugs are excluded and the build is retried.
     pub(super) fn merged(&self, changes: &[Files], copy: &Path) -> Result<Vec<usize>, String> {
         let mut bugs: Vec<_> = changes.iter().enumerate().collect();
         loop {
             let merged = Merged::new(|name| self.tree.text(name), &bugs);
-            self.tree.hold(&merged.files)?;
-            // A check finds the errors in a fraction of the time that a build takes.
+            self.tree.reset_with(&merged.files)?;
+            // `cargo check` finds errors much faster than a full build.
             match succeed(self.cargo(&["check", "-p", "lictor-sim"])).and_then(|()| self.simulator()) {
                 Ok(simulator) => {
                     std::fs::copy(simulator, copy).map_err(|why| format!("cannot copy the simulator: {why}"))?;
@@ -45,14 +46,14 @@ impl<'a> Builds<'a> {
         }
     }
 
-    /// Builds the simulator from the copy as it is.
+    /// Builds the simulator from the current workspace copy, and returns the path of the binary.
     pub(super) fn simulator(&self) -> Result<PathBuf, String> {
         let build = || succeed(self.cargo(&["build", "-p", "lictor-sim", "--profile", "quick"]));
         build().or_else(|why| {
             if !why.contains("linking with") {
                 return Err(why);
             }
-            // A compiler that was killed has left half of its results behind.
+            // A killed compiler can leave partial artifacts that fail to link, so clean and rebuild.
             let packages =
                 ["base", "raft", "gossip", "core", "api", "client", "sim"].map(|name| format!("-plictor-{name}"));
             let mut clean = self.command(&["clean", "--profile", "quick"]);
@@ -63,7 +64,7 @@ impl<'a> Builds<'a> {
         Ok(self.target.join("quick/lictor-sim"))
     }
 
-    /// Builds a test, and returns the command that runs it. It runs too briefly to gain by optimisation.
+    /// Builds a test and returns the command that runs it. The test is too short to benefit from an optimized build.
     pub(super) fn test(&self, arguments: &[String]) -> Result<Command, String> {
         let mut build = self.cargo(&["test", "--no-run"]);
         build.args(arguments);
@@ -86,7 +87,7 @@ impl<'a> Builds<'a> {
     }
 }
 
-/// Runs a command to its end. Returns the errors that it printed if it failed.
+/// Runs a command to completion. If the command fails, returns the error lines that it printed.
 fn succeed(mut command: Command) -> Result<(), String> {
     let output = command.output().map_err(|why| format!("cannot run {command:?}: {why}"))?;
     if output.status.success() {

@@ -1,20 +1,22 @@
-//! One source with many bugs: each function that bugs change chooses its body when it is called.
+//! Merges many bugs into one source tree. If a bug changes a function, that function chooses at runtime between its
+//! original body and the buggy body.
 //!
-//! A build takes longer than the search for most bugs. What `cargo fmt` has written tells by its indentation alone where a
-//! function begins and ends, so no parser is needed. A bug that changes more than the bodies of functions is built on its own.
+//! Merging saves time, because a build takes longer than finding most bugs. No parser is needed: in code formatted by
+//! `cargo fmt`, indentation shows where each function begins and ends. A bug that changes anything outside a function
+//! body is built separately.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::outline::begins_function;
 
-/// Name of the variable that turns a bug on, by its number.
+/// The environment variable that selects the bug to enable. Its value is the bug's number.
 pub(super) const VARIABLE: &str = "LICTOR_PLANTED_BUG";
 
-/// Sources by the names of their files.
+/// The contents of source files, keyed by file name.
 pub(super) type Files = BTreeMap<String, String>;
 
-/// The function that the root of each crate with bugs gets.
+/// The source code of the function `is_planted`. It is appended to the root of each crate that contains bugs.
 const IS_PLANTED: &str = r#"
 /// Returns whether the bug with this number is turned on.
 pub(crate) fn is_planted(bug: usize) -> bool {
@@ -23,30 +25,32 @@ pub(crate) fn is_planted(bug: usize) -> bool {
 }
 "#;
 
-/// A part of a source.
+/// A fragment of a source file.
 #[derive(Debug, PartialEq, Eq)]
 enum Part<'a> {
-    /// All that is not the body of a function.
+    /// Text outside of function bodies.
     Rest(&'a str),
     Body(&'a str),
 }
 
-/// The sources with their bugs.
+/// Source files into which bugs have been merged.
 #[derive(Debug, Default)]
 pub(super) struct Merged {
-    /// Those that differ.
+    /// The files that differ from the original sources.
     pub(super) files: Files,
-    /// Where each bug stands: its file, the lines there from 1, and its number.
+    /// The location of each bug: the file, the 1-based range of lines, and the bug's number.
     planted: Vec<(String, Range<usize>, usize)>,
 }
 
 impl Merged {
-    /// Merges bugs, each with its number and the files that it changes. Those that cannot be merged are left out.
-    pub(super) fn new(sound: impl Fn(&str) -> String, bugs: &[(usize, &Files)]) -> Self {
+    /// Merges bugs into the original sources. Each item of `bugs` holds a bug's number and the files that the bug
+    /// changes. Bugs that cannot be merged are skipped.
+    pub(super) fn new(baseline: impl Fn(&str) -> String, bugs: &[(usize, &Files)]) -> Self {
         let mut merged = Self::default();
         let mut by_file: BTreeMap<&str, Vec<(usize, Vec<Part<'_>>)>> = BTreeMap::new();
         for (bug, files) in bugs {
-            let is_mergeable = |(name, text): (&String, &String)| have_same_frame(&split(&sound(name)), &split(text));
+            let is_mergeable =
+                |(name, text): (&String, &String)| differ_only_in_bodies(&split(&baseline(name)), &split(text));
             if files.iter().all(is_mergeable) {
                 for (name, text) in *files {
                     by_file.entry(name).or_default().push((*bug, split(text)));
@@ -54,10 +58,10 @@ impl Merged {
             }
         }
         for (name, changed) in by_file {
-            let text = merged.merge(name, &split(&sound(name)), &changed);
+            let text = merged.merge(name, &split(&baseline(name)), &changed);
             merged.files.insert(name.to_owned(), text);
         }
-        merged.add_switches(sound);
+        merged.add_switches(baseline);
         merged
     }
 
@@ -66,7 +70,7 @@ impl Merged {
         self.planted.iter().map(|(_, _, bug)| *bug)
     }
 
-    /// Returns the bugs in whose functions the compiler finds errors.
+    /// Returns the bugs whose functions failed to compile. `output` is the compiler's output.
     pub(super) fn bugs_with_errors(&self, output: &str) -> Vec<usize> {
         let places = output.lines().filter_map(|line| {
             let (place, _) = line.split_once(": error")?;
@@ -79,9 +83,9 @@ impl Merged {
         bugs.map(|(_, _, bug)| *bug).collect()
     }
 
-    fn merge(&mut self, name: &str, sound: &[Part<'_>], changed: &[(usize, Vec<Part<'_>>)]) -> String {
+    fn merge(&mut self, name: &str, baseline: &[Part<'_>], changed: &[(usize, Vec<Part<'_>>)]) -> String {
         let mut text = String::new();
-        for (at, part) in sound.iter().enumerate() {
+        for (at, part) in baseline.iter().enumerate() {
             let body = match part {
                 Part::Rest(rest) => {
                     text.push_str(rest);
@@ -103,26 +107,27 @@ impl Merged {
                 true => text.push_str(body),
                 false => text.push_str(&format!("{{\n{body}}}\n")),
             }
-            // An error may be reported at any of the bodies, as all have one type.
+            // All bodies must have the same type, so the compiler may report an error in any of them.
             let lines = begin..text.lines().count() + 1;
             self.planted.extend(here.into_iter().map(|bug| (name.to_owned(), lines.clone(), bug)));
         }
         text
     }
 
-    /// Gives the root of each crate the function by which its bugs are turned on.
-    fn add_switches(&mut self, sound: impl Fn(&str) -> String) {
+    /// Appends the function `is_planted` to the root of each crate that contains bugs. That function enables bugs at
+    /// runtime.
+    fn add_switches(&mut self, baseline: impl Fn(&str) -> String) {
         let crates = self.files.keys().filter_map(|name| Some(name.split_once("/src/")?.0.to_owned()));
         for folder in crates.collect::<std::collections::BTreeSet<_>>() {
             let root = format!("{folder}/src/lib.rs");
-            self.files.entry(root).or_insert_with_key(|root| sound(root)).push_str(IS_PLANTED);
+            self.files.entry(root).or_insert_with_key(|root| baseline(root)).push_str(IS_PLANTED);
         }
     }
 }
 
-/// Returns whether two sources differ in the bodies of functions alone. A function that returns `impl Trait` must not
-/// differ, because its two bodies may have different types.
-fn have_same_frame(one: &[Part<'_>], other: &[Part<'_>]) -> bool {
+/// Returns whether two sources differ only in function bodies. Returns false if a changed function returns
+/// `impl Trait`, because its two bodies may have different types.
+fn differ_only_in_bodies(one: &[Part<'_>], other: &[Part<'_>]) -> bool {
     let is_same = |(one, other): (&Part<'_>, &Part<'_>)| match (one, other) {
         (Part::Body(_), Part::Body(_)) => true,
         (one, other) => one == other,
@@ -136,7 +141,8 @@ fn have_same_frame(one: &[Part<'_>], other: &[Part<'_>]) -> bool {
         && !one.windows(2).zip(other.windows(2)).any(changes_opaque_type)
 }
 
-/// Splits a formatted source at the bodies of its outermost functions.
+/// Splits formatted source code into function bodies and the text between them. Nested functions stay part of the
+/// enclosing body.
 fn split(source: &str) -> Vec<Part<'_>> {
     let mut parts = Vec::new();
     let (mut from, mut at) = (0, 0);
@@ -217,7 +223,7 @@ impl Sum for X {
     }
 
     #[test]
-    fn functions_choose_their_bodies() {
+    fn merged_functions_select_their_body_at_runtime() {
         let merged = merge(&[(3, "a + b", "a - b"), (5, "> 9", "> 8"), (7, "a.into()", "a.into() + 1")]);
         assert_eq!(merged.bugs().collect::<Vec<_>>(), [3, 5, 7]);
         let text = &merged.files["x/src/sum.rs"];
@@ -229,21 +235,21 @@ impl Sum for X {
     }
 
     #[test]
-    fn bugs_beyond_the_bodies_of_functions_are_left_out() {
+    fn bugs_outside_function_bodies_are_not_merged() {
         let merged = merge(&[(1, "a: u32", "a: u64"), (2, "fn nothing(&self) {}\n", ""), (4, "> 9", "> 8")]);
         assert_eq!(merged.bugs().collect::<Vec<_>>(), [4]);
     }
 
     #[test]
-    fn body_of_a_function_with_an_opaque_type_is_not_merged() {
+    fn function_returning_impl_trait_is_not_merged() {
         let source = |body| format!("fn all() -> impl Iterator<Item = u8> {{\n    {body}\n}}\n");
-        let (sound, wrong) = (source("0..9"), source("(0..9).rev()"));
-        assert!(have_same_frame(&split(&sound), &split(&sound)));
-        assert!(!have_same_frame(&split(&sound), &split(&wrong)));
+        let (baseline, wrong) = (source("0..9"), source("(0..9).rev()"));
+        assert!(differ_only_in_bodies(&split(&baseline), &split(&baseline)));
+        assert!(!differ_only_in_bodies(&split(&baseline), &split(&wrong)));
     }
 
     #[test]
-    fn errors_are_blamed_on_the_bugs_of_their_function() {
+    fn compile_errors_are_attributed_to_bugs_in_the_same_function() {
         let merged = merge(&[(1, "a + b", "a - b"), (2, "> 9", "> 8"), (3, "a.into()", "a")]);
         let line = merged.files["x/src/sum.rs"].lines().position(|line| line == "        a").unwrap() + 1;
         let output = format!("warning: x\nx/src/sum.rs:{line}:9: error[E0308]: mismatched types\nerror: it failed\n");

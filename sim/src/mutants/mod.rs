@@ -1,16 +1,16 @@
-//! The `mutants` command: plants bugs in a copy of the workspace, and demands that each is found.
+//! The `mutants` command, which plants bugs in a copy of the workspace and checks that each bug is detected.
 //!
 //! | file | subject |
 //! |---|---|
-//! | `patch.rs` | the bugs: patches in `sim/mutants` |
-//! | `tree.rs` | the copy in which they are planted |
-//! | `merge.rs` | one source with many bugs, each of which can be turned on |
-//! | `build.rs` | the builds of the copy |
+//! | `patch.rs` | the bugs, which are patches in `sim/mutants` |
+//! | `tree.rs` | the workspace copy in which the bugs are planted |
+//! | `merge.rs` | merging many bugs into one source tree, with a runtime switch for each |
+//! | `build.rs` | building the workspace copy |
 //! | `trial.rs` | the search for a bug |
-//! | `sample.rs`, `probe.rs` | the `sample` command, which plants mechanical mutants in the same way |
+//! | `sample.rs`, `probe.rs` | the `sample` command, which plants automatically generated mutants in the same way |
 //!
-//! A result is kept in `target/mutants/results.json` with a hash of the patch and of all sources that it depends on. So an
-//! interrupted run resumes, and a change has all bugs tried again.
+//! Each result is cached in `target/mutants/results.json`, together with a hash of the patch and the relevant sources.
+//! An interrupted run can therefore resume. After any source change, all bugs are tried again.
 
 mod build;
 mod merge;
@@ -38,47 +38,47 @@ pub(super) struct Args {
     /// Names of the bugs to plant, separated by commas [default: all]
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     only: Vec<String>,
-    /// Number of seeds within which a bug must be found
+    /// Maximum number of seeds to try for each bug
     #[arg(long, default_value_t = 500)]
     seeds: u64,
-    /// Time limit of the search for one bug, in seconds
+    /// Time limit for finding one bug, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     timeout: u64,
-    /// Also search for the bugs that an earlier run found
+    /// Also search for bugs that an earlier run has already found
     #[arg(long)]
     again: bool,
 }
 
-/// A result on the disk.
+/// A cached search result.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Kept {
-    /// Hash of the patch and the sources.
+struct CachedResult {
+    /// The hash of the patch and the sources.
     hash: u32,
     found: Found,
 }
 
-/// Results by the names of the bugs.
+/// The cached search results, keyed by bug name.
 #[derive(Debug)]
 struct Results {
     file: PathBuf,
-    kept: BTreeMap<String, Kept>,
+    kept: BTreeMap<String, CachedResult>,
 }
 
 impl Results {
-    /// Reads the results of earlier runs. Results that cannot be read are computed again.
+    /// Reads the results of earlier runs. An unreadable file is treated as empty.
     fn read(file: PathBuf) -> Self {
         let text = std::fs::read_to_string(&file).unwrap_or_default();
         Self { file, kept: serde_json::from_str(&text).unwrap_or_default() }
     }
 
-    fn keep(&mut self, name: &str, kept: Kept) -> Result<(), String> {
+    fn keep(&mut self, name: &str, kept: CachedResult) -> Result<(), String> {
         self.kept.insert(name.to_owned(), kept);
         let text = serde_json::to_string_pretty(&self.kept).expect("results are plain data");
         std::fs::write(&self.file, text).map_err(|why| format!("cannot write {}: {why}", self.file.display()))
     }
 }
 
-/// Plants the bugs and prints a table. Fails if one of them is not found, or cannot be planted.
+/// Plants the bugs and prints a table of results. Fails if a bug is not found or cannot be planted.
 pub(super) fn run(args: &Args) -> ExitCode {
     match try_all(args) {
         Ok(0) => ExitCode::SUCCESS,
@@ -90,7 +90,7 @@ pub(super) fn run(args: &Args) -> ExitCode {
     }
 }
 
-/// Returns the number of bugs that were not found.
+/// Searches for each selected bug, and returns the number of bugs that were not found.
 fn try_all(args: &Args) -> Result<usize, String> {
     let begin = Instant::now();
     let root = crate::workspace::root()?;
@@ -106,20 +106,20 @@ fn try_all(args: &Args) -> Result<usize, String> {
     let mut missed = BTreeMap::new();
     if !due.is_empty() {
         let builds = Builds::new(&tree, folder.join("build"));
-        let sound = folder.join("lictor-sim");
-        let merged = builds.merged(&changes, &sound)?;
-        let trial = Trial { sound, seeds: args.seeds, timeout: Duration::from_secs(args.timeout) };
+        let baseline = folder.join("lictor-sim");
+        let merged = builds.merged(&changes, &baseline)?;
+        let trial = Trial { baseline, seeds: args.seeds, timeout: Duration::from_secs(args.timeout) };
         let (together, apart): (Vec<_>, Vec<_>) = due.iter().partition(|bug| merged.contains(bug));
         complain!("{} bugs share one build, {} need separate builds", together.len(), apart.len());
         for (number, bug) in (1..).zip(together.iter().chain(&apart).copied()) {
             let outcome = if together.contains(&bug) {
                 search(&all[bug], &builds, &trial, Some(bug))
             } else {
-                tree.hold(&changes[bug]).and_then(|()| search(&all[bug], &builds, &trial, None))
+                tree.reset_with(&changes[bug]).and_then(|()| search(&all[bug], &builds, &trial, None))
             };
             complain!("{number}/{} {}: {}", due.len(), all[bug].name, summary(&outcome));
             match outcome {
-                Ok(found) => results.keep(&all[bug].name, Kept { hash: hash(bug), found })?,
+                Ok(found) => results.keep(&all[bug].name, CachedResult { hash: hash(bug), found })?,
                 Err(why) => drop(missed.insert(bug, why)),
             }
         }
@@ -135,7 +135,7 @@ fn try_all(args: &Args) -> Result<usize, String> {
     Ok(missed.len())
 }
 
-/// Returns what each bug changes. Fails with the names of all patches that do not apply.
+/// Returns the files that each bug changes. Fails with the names of all patches that do not apply.
 fn read_changes(tree: &Tree, all: &[Mutant], folder: &Path) -> Result<Vec<Files>, String> {
     let (mut changes, mut broken) = (Vec::new(), Vec::new());
     for mutant in all {
@@ -151,16 +151,17 @@ fn read_changes(tree: &Tree, all: &[Mutant], folder: &Path) -> Result<Vec<Files>
     }
 }
 
-/// Searches for a bug in the copy as it is, where it may have to be turned on.
+/// Searches for a bug in the current workspace copy. `bug` is the number to enable in the merged build, or `None` if
+/// the patch is applied directly.
 fn search(mutant: &Mutant, builds: &Builds<'_>, trial: &Trial, bug: Option<usize>) -> Result<Found, String> {
     match &mutant.finder {
-        Finder::Scenario(scenario) if bug.is_some() => trial.search(&trial.sound, bug, *scenario),
+        Finder::Scenario(scenario) if bug.is_some() => trial.search(&trial.baseline, bug, *scenario),
         Finder::Scenario(scenario) => trial.search(&builds.simulator()?, None, *scenario),
         Finder::Test(arguments) => trial.test(builds.test(arguments)?, bug),
     }
 }
 
-/// Returns the numbers of the bugs with these names, or of all.
+/// Returns the numbers of the bugs named in `only`, or of all bugs if `only` is empty.
 fn select(all: &[Mutant], only: &[String]) -> Result<Vec<usize>, String> {
     if let Some(unknown) = only.iter().find(|name| all.iter().all(|mutant| mutant.name != **name)) {
         return Err(format!("there is no bug `{unknown}` in sim/mutants"));
@@ -197,7 +198,7 @@ fn print_table(rows: &[(&Mutant, Result<Found, String>)]) {
     }
 }
 
-/// Returns the beginning of a text for a cell of the table.
+/// Shortens text to fit in a table cell.
 fn shorten(text: &str) -> String {
     const CHARS: usize = 120;
     let line = text.lines().next().unwrap_or_default().replace('|', "\\|");

@@ -1,11 +1,13 @@
-//! The bugs: patches, each with a few lines before the diff, which `git apply` ignores.
+//! Reads the planted bugs. Each bug is a patch file. A short header precedes the diff, and `git apply` ignores this
+//! header:
 //!
 //! ```text
 //! Bug: A vote leaves before it is on the disk.
 //! Scenario: kv
 //! ```
 //!
-//! If the simulator cannot find the bug by design, `Test: cargo test …` names the test that does, in place of a scenario.
+//! By design, the simulator cannot find some bugs. The header of such a bug names no scenario. Instead, a
+//! `Test: cargo test …` line names a test that finds the bug.
 
 use std::path::{Path, PathBuf};
 
@@ -14,24 +16,24 @@ use lictor_sim::scenario::ScenarioName;
 /// A planted bug.
 #[derive(Debug)]
 pub(super) struct Mutant {
-    /// Name of the patch without its ending.
+    /// The patch's file name without the extension.
     pub(super) name: String,
-    /// What the bug is, in one sentence.
+    /// A one-sentence description of the bug.
     pub(super) bug: String,
     pub(super) finder: Finder,
     pub(super) path: PathBuf,
     pub(super) text: String,
 }
 
-/// What must find a bug.
+/// The scenario or test that must detect a bug.
 #[derive(Debug)]
 pub(super) enum Finder {
     Scenario(ScenarioName),
-    /// Arguments of `cargo test`.
+    /// The arguments to pass to `cargo test`.
     Test(Vec<String>),
 }
 
-/// Reads all patches of a folder, by name.
+/// Reads all patches in a folder, sorted by name.
 pub(super) fn read_all(folder: &Path) -> Result<Vec<Mutant>, String> {
     let failed = |why| format!("cannot list {}: {why}", folder.display());
     let files = std::fs::read_dir(folder).map_err(failed)?.collect::<Result<Vec<_>, _>>().map_err(failed)?;
@@ -48,7 +50,7 @@ fn read(path: PathBuf) -> Result<Mutant, String> {
     Ok(Mutant { name, bug, finder, path, text })
 }
 
-/// Parses the lines before the diff.
+/// Parses the header of a patch. Returns the bug's description, and the scenario or test that must detect the bug.
 fn parse(text: &str) -> Result<(String, Finder), String> {
     let head = || text.lines().take_while(|line| !line.starts_with("diff "));
     let field = |key: &str| head().find_map(|line| line.strip_prefix(key)).map(str::trim);
@@ -72,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn head_names_the_bug_and_what_finds_it() {
+    fn header_names_the_bug_and_its_finder() {
         let (bug, finder) = parse("Bug: It is wrong.\nScenario: locks\n\ndiff --git a/x b/x\n").unwrap();
         assert_eq!(bug, "It is wrong.");
         assert!(matches!(finder, Finder::Scenario(scenario) if scenario.to_string() == "locks"));
@@ -91,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn every_patch_has_a_head() {
+    fn every_patch_has_a_header() {
         let all = read_all(&Path::new(env!("CARGO_MANIFEST_DIR")).join("mutants")).unwrap();
         assert!(all.len() >= 40, "{} bugs", all.len());
     }

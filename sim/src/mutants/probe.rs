@@ -1,7 +1,7 @@
-//! The search for a mechanical mutant within a budget of processor time.
+//! Searches for an automatically generated mutant within a CPU time budget.
 //!
-//! The `sample` command starts the simulator that contains all mutants, with one of them switched on, and runs its hidden
-//! command `probe`. That process measures its own processor time, so other load on the machine does not change the result.
+//! The `sample` command starts a simulator that contains all mutants, enables one of them, and runs the hidden `probe`
+//! command. That process measures its own CPU time, so other load on the machine does not affect the result.
 
 use std::fmt;
 use std::path::Path;
@@ -17,10 +17,10 @@ use lictor_sim::scenario::{ScenarioName, Size};
 use super::trial::{limited, with};
 use crate::workspace::{self, processor_seconds};
 
-/// Processor time after which a single seed counts as an endless loop, in seconds.
-const ENDLESS: f64 = 60.0;
+/// The CPU time limit of a single seed, in seconds. A seed that exceeds the limit is assumed to be in an infinite loop.
+const HANG_SECONDS: f64 = 60.0;
 
-/// Stack of the thread that runs the seeds: that of a main thread.
+/// The stack size of the thread that runs the seeds. It equals the stack size of a main thread.
 const STACK_BYTES: usize = 8 << 20;
 
 #[derive(Debug, clap::Args)]
@@ -34,9 +34,9 @@ pub(crate) struct Args {
 /// The result of the search for one mutant.
 #[derive(Debug, PartialEq)]
 pub(super) enum Verdict {
-    /// A seed failed, crashed or did not end, and passes without the mutant.
+    /// A seed failed, crashed or hung with the mutant, but passes without it.
     Found { scenario: String, seed: String, seconds: String, found_by: String },
-    /// This number of seeds passed.
+    /// All of the seeds that ran passed.
     Survived { seeds: usize },
     /// No scenario executes the mutated line.
     NotExecuted,
@@ -54,7 +54,7 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// Searches for a mutant with seeds of the scenarios.
+/// Searches for a mutant by running seeds of the given scenarios.
 pub(super) fn search(simulator: &Path, mutant: usize, scenarios: &[&str], seconds: u64) -> Result<Verdict, String> {
     if scenarios.is_empty() {
         return Ok(Verdict::NotExecuted);
@@ -71,7 +71,7 @@ pub(super) fn search(simulator: &Path, mutant: usize, scenarios: &[&str], second
     Ok(verdict)
 }
 
-/// Reads the output of `probe`. Without a final line, the process crashed during the last seed that it announced.
+/// Parses the output of `probe`. A missing result line means that the process crashed while running its last seed.
 fn verdict(output: &str) -> Option<Verdict> {
     let started = || output.lines().filter_map(|line| line.strip_prefix("start "));
     let last = output.lines().last()?;
@@ -103,13 +103,13 @@ pub(crate) fn run(args: Args) {
         }
         say!("passed");
     });
-    // The thread is not joined, so that the process can end while a seed loops.
-    drop(runner.expect("a thread can be started"));
+    // Detach the thread, so that the process can exit while a seed is stuck in a loop.
+    drop(runner.expect("the probe thread should start"));
     let mut begin = 0.0;
     loop {
         match seeds.recv_timeout(Duration::from_secs(1)) {
             Ok(started) => begin = started,
-            Err(RecvTimeoutError::Timeout) if processor_seconds() - begin < ENDLESS => {}
+            Err(RecvTimeoutError::Timeout) if processor_seconds() - begin < HANG_SECONDS => {}
             Err(RecvTimeoutError::Timeout) => return say!("failed an endless run"),
             Err(RecvTimeoutError::Disconnected) => return,
         }
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn last_announced_seed_is_blamed_for_a_failure_or_a_crash() {
+    fn failure_or_crash_is_attributed_to_last_started_seed() {
         let seeds = "start kv 0 0.0\nstart api 7 1.5\n";
         let text = |end: &str| verdict(&format!("{seeds}{end}")).unwrap().to_string();
         assert_eq!(text("passed\n"), "**survived** 2 seeds");

@@ -1,7 +1,7 @@
-//! The `sample` command: measures how many mechanical mutants of the core the seeds find.
+//! The `sample` command. It generates mutants of the core crates, and measures how many of them the simulator detects.
 //!
-//! Hand-written bugs share the blind spots of the checkers that were written with them. A random sample of the mutants
-//! that `cargo mutants --list` proposes does not.
+//! Hand-written bugs have the same blind spots as the checkers, because both were written together. A random sample of
+//! the mutants from `cargo mutants --list` avoids this bias.
 
 use std::path::Path;
 use std::process::Command;
@@ -23,15 +23,18 @@ const PACKAGES: [&str; 4] = ["lictor-base", "lictor-raft", "lictor-gossip", "lic
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Seed that chooses the sample. Use a new seed after closing the gaps that a sample showed
+    /// Seed that selects the sample. Use a new seed once you have fixed the test gaps that a sample revealed
     #[arg(long)]
     seed: u64,
     /// Number of mutants
     #[arg(long, default_value_t = 150)]
     count: usize,
-    /// Processor time for each mutant, in seconds
+    /// CPU time limit for each mutant, in seconds
     #[arg(long, default_value_t = 120)]
     seconds: u64,
+    /// Search only for the mutants with these numbers, for example to give earlier survivors more time
+    #[arg(long, value_name = "NUMBER", value_delimiter = ',')]
+    only: Vec<usize>,
 }
 
 /// An entry of `cargo mutants --list --json`.
@@ -42,14 +45,14 @@ struct Mutation {
     replacement: String,
 }
 
-/// The replaced text. The end is exclusive.
+/// The range of source text that a mutation replaces. The end is exclusive.
 #[derive(Debug, Deserialize)]
 struct Span {
     start: Position,
     end: Position,
 }
 
-/// A line and a column in characters, both from 1.
+/// A 1-based line and column. The column is counted in characters.
 #[derive(Clone, Copy, Debug, Deserialize)]
 struct Position {
     line: usize,
@@ -64,13 +67,13 @@ impl Position {
 }
 
 impl Mutation {
-    /// Returns the source with the mutation.
+    /// Returns the source with the mutation applied.
     fn apply(&self, source: &str) -> String {
         let (start, end) = (self.span.start.offset(source), self.span.end.offset(source));
         format!("{}{}{}", &source[..start], self.replacement, &source[end..])
     }
 
-    /// Returns a row's cells for the place and the change.
+    /// Formats the mutation's location and change as two cells of a Markdown table.
     fn describe(&self, source: &str) -> String {
         let Position { line, column } = self.span.start;
         let old = &source[self.span.start.offset(source)..self.span.end.offset(source)];
@@ -85,9 +88,10 @@ impl Mutation {
         format!("{}:{line}:{column} `{function}` | {}", self.file, change.replace('|', "\\|"))
     }
 
-    /// Returns the scenarios that execute the mutated line, the most frequent first.
+    /// Returns the scenarios that execute the mutated line, sorted by descending execution count.
     fn scenarios(&self, profiles: &[(&'static str, Lines)]) -> Vec<&'static str> {
-        // The first line of a replaced body or match arm may have no counter, or that of the enclosing code.
+        // The first line of a replaced body or match arm may have no coverage counter, so use the nearest counter above
+        // it.
         let count = |lines: &Lines| (1..=self.span.start.line).rev().find_map(|line| lines.count(&self.file, line));
         let mut counts: Vec<_> = profiles.iter().map(|(name, lines)| (count(lines).unwrap_or(0), *name)).collect();
         counts.sort_by_key(|(count, _)| std::cmp::Reverse(*count));
@@ -95,31 +99,29 @@ impl Mutation {
     }
 }
 
-/// Draws the sample, searches for each mutant, and prints a table.
+/// Picks a random sample of mutants, searches for each one, and prints a table of results.
 pub(crate) fn run(args: &Args) -> Result<(), String> {
     let root = workspace::root()?;
     let profiles = line_coverage::by_scenario(&root)?;
     let folder = root.join("target/mutants");
     let tree = Tree::copy(&root, &folder.join("tree"))?;
-    // Some of the candidates will not compile.
+    // Pick extra candidates, because some of them will not compile.
     let candidates = draw(&tree, args.seed, args.count.saturating_mul(2))?;
-    let changed =
-        |mutation: &Mutation| Files::from([(mutation.file.clone(), mutation.apply(&tree.text(&mutation.file)))]);
-    let simulator = folder.join("lictor-sim");
-    complain!("building a simulator with {} mutants", candidates.len());
-    let changes: Vec<Files> = candidates.iter().map(changed).collect();
-    let mut built = Builds::new(&tree, folder.join("build")).merged(&changes, &simulator)?;
-    built.sort_unstable();
-    built.dedup();
+    let simulator = folder.join(format!("sample-{}-{}-{:08x}", args.seed, args.count, tree.hash()));
+    let mut built = build(&tree, &candidates, &simulator)?;
     built.truncate(args.count);
     let skipped = built.last().map_or(0, |last| last + 1 - built.len());
+    if let Some(unknown) = args.only.iter().find(|mutant| !built.contains(mutant)) {
+        return Err(format!("this sample has no mutant {unknown}: use the numbers in the first column of its table"));
+    }
+    built.retain(|mutant| args.only.is_empty() || args.only.contains(mutant));
     let search = |mutant: usize| {
         let verdict = probe::search(&simulator, mutant, &candidates[mutant].scenarios(&profiles), args.seconds)?;
         let place = candidates[mutant].describe(&tree.text(&candidates[mutant].file));
-        say!("| {place} | {verdict} |");
+        say!("| {mutant} | {place} | {verdict} |");
         Ok(verdict)
     };
-    say!("| place | change | result |\n|---|---|---|");
+    say!("| number | place | change | result |\n|---:|---|---|---|");
     let verdicts = in_parallel(&built, search)?;
     let count = |wanted: fn(&Verdict) -> bool| verdicts.iter().filter(|verdict| wanted(verdict)).count();
     say!(
@@ -131,6 +133,24 @@ pub(crate) fn run(args: &Args) -> Result<(), String> {
     );
     say!("{skipped} more were skipped: they do not compile, or change a constant or a `const fn`");
     Ok(())
+}
+
+/// Builds `simulator` with all candidates that compile, and returns their numbers in order. Reuses an earlier build.
+fn build(tree: &Tree, candidates: &[Mutation], simulator: &Path) -> Result<Vec<usize>, String> {
+    let list = simulator.with_extension("json");
+    let earlier = std::fs::read(&list).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    if let Some(built) = earlier.filter(|_| simulator.exists()) {
+        return Ok(built);
+    }
+    complain!("building a simulator with {} mutants", candidates.len());
+    let changed =
+        |mutation: &Mutation| Files::from([(mutation.file.clone(), mutation.apply(&tree.text(&mutation.file)))]);
+    let changes: Vec<Files> = candidates.iter().map(changed).collect();
+    let mut built = Builds::new(tree, simulator.with_file_name("build")).merged(&changes, simulator)?;
+    built.sort_unstable();
+    built.dedup();
+    std::fs::write(&list, format!("{built:?}")).map_err(|why| format!("cannot write {}: {why}", list.display()))?;
+    Ok(built)
 }
 
 /// Returns up to `count` mutations in random order. Implementations of `Display` and `Debug` are left out.
@@ -154,7 +174,7 @@ fn list_command(tree: &Path) -> Command {
     cargo
 }
 
-/// Searches for one mutant at a time on each processor.
+/// Runs `search` for all mutants in parallel, with one thread per CPU.
 fn in_parallel(
     mutants: &[usize],
     search: impl Fn(usize) -> Result<Verdict, String> + Sync,

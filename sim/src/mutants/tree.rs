@@ -1,4 +1,5 @@
-//! The copy of the workspace in which bugs are planted. Only files that differ are written, so that cargo builds no more than it must.
+//! Manages the copy of the workspace in which bugs are planted. Only changed files are written, so that cargo rebuilds
+//! as little as possible.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -7,13 +8,13 @@ use std::process::Command;
 use super::merge::Files;
 use super::patch::Mutant;
 
-/// Beginnings of the names of files on which the simulator and the tests of the core depend.
+/// The path prefixes of the source files. The simulator and the tests of the core crates need these files.
 const SOURCES: [&str; 6] = ["core/", "http/api/", "http/client/", "sim/", "Cargo.", ".cargo/"];
 
-/// Beginnings of the names of those among them that make no difference.
-const OTHERS: [&str; 2] = ["sim/mutants/", "sim/src/mutants/"];
+/// The path prefixes within `SOURCES` that do not affect the results.
+const EXCLUDED: [&str; 2] = ["sim/mutants/", "sim/src/mutants/"];
 
-/// A copy of all tracked files, as they were at the beginning.
+/// A copy of all files that git tracks, together with their original contents.
 #[derive(Debug)]
 pub(super) struct Tree {
     path: PathBuf,
@@ -21,13 +22,13 @@ pub(super) struct Tree {
 }
 
 impl Tree {
-    /// Copies the tracked files below `root`, with all changes that are not committed.
+    /// Copies the tracked files under `root`, including uncommitted changes.
     pub(super) fn copy(root: &Path, to: &Path) -> Result<Self, String> {
         let names = git(root, &["ls-files", "-z"])?;
         let names = names.split_terminator('\0').filter(|name| root.join(name).is_file());
         let files = names.map(|name| Ok((name.to_owned(), super::read(&root.join(name))?)));
         let tree = Self { path: to.to_owned(), files: files.collect::<Result<_, String>>()? };
-        tree.hold(&Files::new())?;
+        tree.reset_with(&Files::new())?;
         Ok(tree)
     }
 
@@ -35,22 +36,22 @@ impl Tree {
         &self.path
     }
 
-    /// Returns a hash of the sources without the patches.
+    /// Returns a hash of the sources, excluding the patches.
     pub(super) fn hash(&self) -> u32 {
         let is_among = |name: &str, beginnings: &[&str]| beginnings.iter().any(|beginning| name.starts_with(beginning));
-        let sources = self.files.iter().filter(|(name, _)| is_among(name, &SOURCES) && !is_among(name, &OTHERS));
+        let sources = self.files.iter().filter(|(name, _)| is_among(name, &SOURCES) && !is_among(name, &EXCLUDED));
         sources.fold(0, |hash, (name, bytes)| {
             let hash = crc32c::crc32c_append(hash, name.as_bytes());
             crc32c::crc32c_append(hash, bytes)
         })
     }
 
-    /// Returns a file as it was at the beginning. One that was not there is empty.
+    /// Returns the original content of a file, or an empty string if the file did not exist.
     pub(super) fn text(&self, name: &str) -> String {
         self.files.get(name).map(|bytes| String::from_utf8_lossy(bytes).into_owned()).unwrap_or_default()
     }
 
-    /// Applies a patch in a folder of its own. Returns the files that it changes, as it leaves them.
+    /// Applies a patch in the scratch directory `folder`, and returns the new contents of the patched files.
     pub(super) fn changed_by(&self, mutant: &Mutant, folder: &Path) -> Result<Files, String> {
         let names = || mutant.text.lines().filter_map(|line| line.strip_prefix("+++ b/"));
         for name in names().filter(|name| self.files.contains_key(*name)) {
@@ -62,11 +63,16 @@ impl Tree {
         names().map(read).collect()
     }
 
-    /// Makes the copy what it was at the beginning, but for these changes. What is so already is left alone.
-    pub(super) fn hold(&self, changes: &Files) -> Result<(), String> {
+    /// Resets the copy to the original sources plus `changes`. Files that already have the right content are not
+    /// rewritten.
+    pub(super) fn reset_with(&self, changes: &Files) -> Result<(), String> {
         std::fs::create_dir_all(&self.path).map_err(|why| format!("cannot create {}: {why}", self.path.display()))?;
         for path in files_below(&self.path).map_err(|why| format!("cannot list {}: {why}", self.path.display()))? {
-            let name = path.strip_prefix(&self.path).expect("it is below").to_string_lossy().into_owned();
+            let name = path
+                .strip_prefix(&self.path)
+                .expect("a listed file should be inside the tree")
+                .to_string_lossy()
+                .into_owned();
             if !self.files.contains_key(&name) && !changes.contains_key(&name) {
                 std::fs::remove_file(&path).map_err(|why| format!("cannot remove {}: {why}", path.display()))?;
             }
@@ -81,7 +87,7 @@ impl Tree {
 }
 
 fn write(path: &Path, bytes: &[u8]) -> Result<(), String> {
-    let written = std::fs::create_dir_all(path.parent().expect("a file is in a folder"));
+    let written = std::fs::create_dir_all(path.parent().expect("a file path should have a parent folder"));
     written.and_then(|()| std::fs::write(path, bytes)).map_err(|why| format!("cannot write {}: {why}", path.display()))
 }
 
@@ -99,7 +105,7 @@ fn git(folder: &Path, arguments: &[&str]) -> Result<String, String> {
     let mut command = Command::new("git");
     command.current_dir(folder).args(arguments);
     if arguments[0] == "apply" {
-        // The copy is in an ignored folder of a repository. There, git would apply nothing, and say nothing.
+        // The copy is in an ignored folder of a repository, where `git apply` would silently do nothing.
         command.env("GIT_CEILING_DIRECTORIES", folder.parent().unwrap_or(folder));
     }
     crate::workspace::output(&mut command)

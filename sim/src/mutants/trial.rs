@@ -1,4 +1,4 @@
-//! The search for a bug, and what it must show.
+//! Searches for a planted bug by running the simulator or a test, and confirms that the bug caused the failure.
 
 use std::ffi::OsString;
 use std::io::{BufRead as _, BufReader, Read};
@@ -13,53 +13,53 @@ use serde::{Deserialize, Serialize};
 
 use super::merge;
 
-/// Most memory of a process with a bug, in KiB.
+/// The memory limit, in KiB, of a process that contains a planted bug.
 const MEMORY_KIB: u64 = 8 << 20;
 
 /// How a bug was found.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Found {
-    /// The seed, if the simulator found it.
+    /// The failing seed, if the simulator found the bug.
     pub(super) seed: Option<u64>,
-    /// Time that the search took, without the build.
+    /// The duration of the search, excluding the build.
     pub(super) seconds: f64,
-    /// The checker, or the test that failed.
+    /// The name of the checker or test that detected the bug.
     pub(super) found_by: String,
-    /// The violation, if the simulator found it.
+    /// The violation message, if the simulator found the bug.
     pub(super) what: String,
 }
 
-/// How long to search, and what to compare with.
+/// The limits of a search, and the baseline simulator to compare against.
 #[derive(Debug)]
 pub(super) struct Trial {
-    /// The simulator with no bug turned on.
-    pub(super) sound: PathBuf,
+    /// The path of a simulator binary in which all bugs are disabled by default.
+    pub(super) baseline: PathBuf,
     pub(super) seeds: u64,
     pub(super) timeout: Duration,
 }
 
 impl Trial {
-    /// Runs a simulator until a seed fails, with a bug turned on if it holds several.
+    /// Runs a simulator until a seed fails. If the simulator is a merged build, `bug` selects the bug to enable.
     pub(super) fn search(&self, simulator: &Path, bug: Option<usize>, scenario: ScenarioName) -> Result<Found, String> {
         let begin = Instant::now();
         let mut swarm = limited(&with(Command::new(simulator), bug));
         swarm.args(["swarm", "--no-shrink", "--most-failures", "1", "--scenario", &scenario.to_string()]);
         swarm.args(["--seeds", &format!("0..{}", self.seeds)]);
         let failure = first(swarm, Source::Errors, failed_seed, self.timeout)?;
-        let (seed, found_by, what) =
-            failure.ok_or_else(|| format!("not found by {} seeds of {scenario}", self.seeds))?;
+        let (seed, found_by, what) = failure
+            .ok_or_else(|| format!("the bug was not found in {} seeds of the scenario {scenario}", self.seeds))?;
         let seconds = begin.elapsed().as_secs_f64();
-        // A violation that is there without the bug says nothing about it.
-        let mut sound = limited(&Command::new(&self.sound));
-        sound.args(["run", "--seed", &seed.to_string(), "--scenario", &scenario.to_string()]);
-        let output = sound.output().map_err(|why| format!("cannot run {sound:?}: {why}"))?;
+        // The failure counts only if the seed passes without the bug.
+        let mut baseline = limited(&Command::new(&self.baseline));
+        baseline.args(["run", "--seed", &seed.to_string(), "--scenario", &scenario.to_string()]);
+        let output = baseline.output().map_err(|why| format!("cannot run {baseline:?}: {why}"))?;
         if !output.status.success() {
             return Err(format!("seed {seed} of {scenario} also fails without the bug"));
         }
         Ok(Found { seed: Some(seed), seconds, found_by, what })
     }
 
-    /// Runs a test, which must fail.
+    /// Runs a test that must fail because of the bug.
     pub(super) fn test(&self, test: Command, bug: Option<usize>) -> Result<Found, String> {
         let begin = Instant::now();
         let failure = first(limited(&with(test, bug)), Source::Output, failed_test, self.timeout)?;
@@ -68,7 +68,7 @@ impl Trial {
     }
 }
 
-/// Turns a bug on.
+/// Sets the environment variable that enables `bug` in a merged build.
 pub(super) fn with(mut command: Command, bug: Option<usize>) -> Command {
     if let Some(bug) = bug {
         command.env(merge::VARIABLE, bug.to_string());
@@ -76,19 +76,19 @@ pub(super) fn with(mut command: Command, bug: Option<usize>) -> Command {
     command
 }
 
-/// Returns the seed, the checker and the violation if this line of a swarm reports them.
+/// Parses the seed, checker and violation from a line of swarm output. Returns `None` if the line reports no failure.
 fn failed_seed(line: &str) -> Option<(u64, String, String)> {
     let (seed, rest) = line.strip_prefix("seed ")?.split_once(" failed, found by ")?;
     let (found_by, what) = rest.split_once(": ")?;
     Some((seed.parse().ok()?, found_by.to_owned(), what.to_owned()))
 }
 
-/// Returns the name of a test if this line of `cargo test` says that it failed.
+/// Returns the test's name if a line of `cargo test` output reports a failed test.
 fn failed_test(line: &str) -> Option<String> {
     Some(line.strip_prefix("test ")?.strip_suffix(" ... FAILED")?.to_owned())
 }
 
-/// Limits the memory and the computing time of a command and of all that it starts.
+/// Wraps a command so that the command and its child processes run with limits on memory and CPU time.
 pub(super) fn limited(command: &Command) -> Command {
     let mut shell = Command::new("sh");
     shell.args(["-c", &format!("ulimit -v {MEMORY_KIB}; ulimit -t 3600; exec \"$@\""), "sh"]);
@@ -102,14 +102,15 @@ pub(super) fn limited(command: &Command) -> Command {
     shell
 }
 
-/// Where a command reports what is searched for.
+/// The output stream on which a command reports failures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Source {
     Output,
     Errors,
 }
 
-/// Runs a command until a line says what is searched for. Returns `None` if none does and the command succeeds.
+/// Runs a command until `search` matches a line of its output. Returns `None` if no line matches and the command
+/// succeeds.
 fn first<T: Send + 'static>(
     mut command: Command,
     source: Source,
@@ -120,8 +121,8 @@ fn first<T: Send + 'static>(
     command.stdin(Stdio::null()).stdout(stdio(Source::Output)).stderr(stdio(Source::Errors));
     let mut child = command.spawn().map_err(|why| format!("cannot run {command:?}: {why}"))?;
     let pipe: Box<dyn Read + Send> = match source {
-        Source::Output => Box::new(child.stdout.take().expect("it is piped")),
-        Source::Errors => Box::new(child.stderr.take().expect("it is piped")),
+        Source::Output => Box::new(child.stdout.take().expect("stdout should be piped")),
+        Source::Errors => Box::new(child.stderr.take().expect("stderr should be piped")),
     };
     let (sender, found) = channel();
     let reader = thread::spawn(move || {
@@ -137,7 +138,7 @@ fn first<T: Send + 'static>(
     });
     let outcome = found.recv_timeout(timeout);
     if !matches!(outcome, Err(RecvTimeoutError::Disconnected)) {
-        // It may have ended by itself in the meantime.
+        // Ignore errors, because the child may already have exited.
         let _ = child.kill();
     }
     let status = child.wait().map_err(|why| format!("cannot wait for {command:?}: {why}"))?;
@@ -163,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn first_failure_is_read_and_the_rest_is_not_awaited() {
+    fn search_returns_first_failure_without_waiting_for_exit() {
         let search = |script: &str| first(shell(script), Source::Errors, failed_seed, Duration::from_secs(20));
         let begin = Instant::now();
         let failure = search("echo 'seed 7 failed, found by raft: two leaders: 1 and 2' >&2; exec sleep 60");
@@ -174,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn command_without_an_end_is_stopped() {
+    fn hanging_command_times_out() {
         let outcome = first(shell("exec sleep 60"), Source::Output, failed_test, Duration::from_millis(50));
         assert_eq!(outcome, Err("timed out after 0 s".to_owned()));
     }

@@ -1,7 +1,7 @@
-//! Finds faults that cannot have any effect on the cluster of their plan.
+//! Detects faults that cannot have any effect on the plan's cluster.
 //!
-//! Only what the plan itself rules out is found here. Whether a fault is skipped to protect the quorum, for example, also
-//! depends on the state of the cluster when the fault starts.
+//! These checks use only the plan. A fault may still be skipped at runtime, for example to protect the quorum,
+//! depending on the state of the cluster when the fault starts.
 
 use std::collections::BTreeSet;
 
@@ -13,17 +13,19 @@ use crate::fault::network::Cut;
 use crate::fault::{Kind, Needs, Target};
 use crate::plan::{self, Plan};
 
-/// Faults that are skipped unless the cluster keeps its quorum without their target.
+/// The faults that need a spare server. Such a fault is skipped if the cluster would lose its quorum without the
+/// target.
 const NEED_SPARE_SERVER: [&str; 8] =
     ["wipe", "rot", "lost_files", "zeroed_log", "lying_syncs", "move", "leave", "impostor"];
 
-/// Faults of the raft log or the raft configuration.
+/// The faults that affect the raft log or the raft configuration, and so apply only to servers.
 const ONLY_SERVERS: [&str; 4] = ["rot", "lost_files", "zeroed_log", "dismissal"];
 
-/// Faults of the links between the hosts of a datacenter.
-const OF_NETWORK: [&str; 6] = ["partition", "backlog", "weather", "slow_link", "narrow_link", "echo"];
+/// The faults that affect the links between the hosts of a datacenter.
+const NETWORK_FAULTS: [&str; 6] = ["partition", "backlog", "weather", "slow_link", "narrow_link", "echo"];
 
-/// Checks that the plan has what the cluster needs to recover from a fault. The error says how to add it.
+/// Checks that the cluster can recover from a fault. The plan must enable the features that the recovery needs. The
+/// error explains how to enable the missing features.
 pub(super) fn check_needs(kind: &Kind, plan: &Plan) -> Result<(), String> {
     let remedy = match kind.needs {
         needs if needs.are_met(&plan.available()) => return Ok(()),
@@ -37,7 +39,7 @@ pub(super) fn check_needs(kind: &Kind, plan: &Plan) -> Result<(), String> {
     Err(format!("the fault `{}` requires {}: set {remedy}", kind.key, kind.needs))
 }
 
-/// Checks that a fault with these settings can have an effect. The error gives the reason why it cannot.
+/// Checks that a fault with the given settings can have an effect. If it cannot, the error explains why.
 pub(super) fn check(kind: &Kind, settings: &Map<String, Value>, plan: &Plan) -> Result<(), String> {
     let (key, servers, hosts) = (kind.key, plan.servers(), plan.hosts.len());
     let number = |field: &str| settings.get(field).and_then(Value::as_i64);
@@ -51,7 +53,7 @@ pub(super) fn check(kind: &Kind, settings: &Map<String, Value>, plan: &Plan) -> 
     };
     let why = match key {
         _ if all_zero(&["ms"]) => "its duration is zero".to_owned(),
-        _ if hosts == 1 && OF_NETWORK.contains(&key) => "a single host sends no messages".to_owned(),
+        _ if hosts == 1 && NETWORK_FAULTS.contains(&key) => "a single host sends no messages".to_owned(),
         _ if hosts == 1 && target == Some(Target::Follower) => "a single host has no follower".to_owned(),
         _ if servers < 3 && (key == "replacement" || hits_server && NEED_SPARE_SERVER.contains(&key)) => {
             format!("`{key}` is skipped if the cluster could lose its quorum, so it needs at least 3 servers")
@@ -92,7 +94,7 @@ fn check_cut(cut: &Cut, servers: usize, hosts: usize) -> Result<(), String> {
     Err(why.to_owned())
 }
 
-/// Checks that a partition between two of `count` datacenters can have an effect.
+/// Checks that a partition between two datacenters can have an effect. `count` is the number of datacenters.
 pub(super) fn of_wan_cut(cut: &plan::Cut, count: usize) -> Result<(), String> {
     if cut.ms == 0 {
         return Err("the fault can never fire: its duration is zero".to_owned());

@@ -10,38 +10,40 @@ use crate::fault::network::Partition;
 use crate::fault::{KINDS, Kind, ScheduledFault};
 use crate::plan::{Cut, Plan};
 
-/// Start of a fault without `at`. A cluster has its first leader by then.
+/// The default start time of a fault, used if the `at` field is missing. The cluster has elected its first leader by
+/// then.
 const DEFAULT_AT_MS: u64 = 2_000;
 
-/// Short for a `partition` that cuts hosts or a datacenter off from all others.
+/// The name of a shorthand for `partition`. The shorthand cuts off some hosts or a datacenter from all others.
 const ISOLATE: &str = "isolate";
 
 /// The keys that every fault may have.
 const COMMON: [&str; 5] = ["at", "at_ms", "for", "in", "comment"];
 
-/// The fields that `for` can set. It sets the first of them that a fault has.
+/// The fields that `for` can set, in order of preference.
 const DURATIONS: [&str; 3] = ["ms", "down_ms", "wipe_ms"];
 
-/// The fields that the value of a fault's own key can set. It sets the first of them that the fault has.
+/// The fields that a fault's main value can set, in order of preference. The main value follows the fault's name. For
+/// example, `"crash": "n1"` sets `target`.
 const SUBJECTS: [&str; 4] = ["target", "cut", "moment", "datacenter"];
 
 const ROLES: [&str; 2] = ["leader", "follower"];
 
-/// The shapes of a partition that name no hosts.
+/// The partition shapes that take no hosts.
 const PLAIN_CUTS: [&str; 2] = ["ring", "clients"];
 
-/// The shapes of a partition that name hosts.
+/// The partition shapes that take hosts.
 const HOST_CUTS: [&str; 6] = ["halves", "one_way", "alone", "mute", "deaf", "bridge"];
 
-/// An item of the list of faults.
+/// An entry in a plan's list of faults.
 pub(super) enum Entry {
     /// A fault within a datacenter.
     Fault { datacenter: usize, fault: ScheduledFault },
-    /// The isolation of a datacenter.
+    /// The WAN outages that isolate a datacenter.
     Cuts(Vec<Cut>),
 }
 
-/// Reads a fault in the short form, or in the form `{ "at_ms": …, "fault": { … } }` of a complete plan.
+/// Reads a fault. Accepts both the short form and the form that complete plans use, `{ "at_ms": …, "fault": { … } }`.
 pub(super) fn read(entry: &Node<'_>, plan: &Plan) -> Result<Entry, String> {
     if !entry.value.is_object() {
         return Err(entry.expected(r#"a fault, such as {"at": "2s", "crash": "leader"}"#));
@@ -86,14 +88,15 @@ pub(super) fn read(entry: &Node<'_>, plan: &Plan) -> Result<Entry, String> {
     }
     let datacenter = reader.datacenter.unwrap_or(0);
     effect::check_needs(kind, plans[datacenter]).map_err(|why| entry.error(why))?;
-    // The simulator itself writes the long form, and some of the faults that it draws have no effect.
+    // Skip this check for the long form, because the simulator writes that form and can generate faults that have no
+    // effect.
     if wrapper.is_none() {
         effect::check(kind, &reader.settings, plans[datacenter]).map_err(never)?;
     }
     Ok(Entry::Fault { datacenter, fault })
 }
 
-/// Returns the time by which a fault has ended, in milliseconds.
+/// Returns the end time of a fault, in milliseconds.
 pub(super) fn end_ms(fault: &ScheduledFault) -> u64 {
     let settings = settings_of(fault);
     let get = |key: &str| settings.get(key).and_then(Value::as_u64).unwrap_or(0);
@@ -114,14 +117,14 @@ fn settings_of(fault: &ScheduledFault) -> Map<String, Value> {
 fn read_start(entry: &Node<'_>) -> Result<u64, String> {
     let node = match (entry.get("at"), entry.get("at_ms")) {
         (None, None) => return Ok(DEFAULT_AT_MS),
-        (Some(node), Some(_)) => return Err(node.error("`at_ms` is the same field: remove one of the two")),
+        (Some(node), Some(_)) => return Err(node.error("`at` and `at_ms` set the same value: remove one of the two")),
         (Some(node), None) => node.nanos().map(|_| node)?,
         (None, Some(node)) => node,
     };
     Ok(scalar(&json!(0), "at_ms", &node)?.as_u64().unwrap_or_default())
 }
 
-/// Removes the field that names the kind of the fault from `fields`, and returns it.
+/// Removes and returns the field that names the kind of fault.
 fn take_kind<'a>(entry: &Node<'_>, fields: &mut Vec<(&'a str, Node<'a>)>) -> Result<(&'a str, Node<'a>), String> {
     let kinds: Vec<&str> = [ISOLATE].into_iter().chain(KINDS.iter().map(|kind| kind.key)).collect();
     let places: Vec<usize> = (0..fields.len()).filter(|place| kinds.contains(&fields[*place].0)).collect();
@@ -144,18 +147,19 @@ fn take_kind<'a>(entry: &Node<'_>, fields: &mut Vec<(&'a str, Node<'a>)>) -> Res
 /// Collects the settings of one fault.
 struct Reader {
     kind: &'static Kind,
-    /// Number of hosts in each datacenter.
+    /// The number of hosts in each datacenter.
     sizes: Vec<usize>,
-    /// The datacenter that the entry has named so far.
+    /// The datacenter that the entry refers to, once it is known.
     datacenter: Option<usize>,
-    /// All fields of the fault, as a complete plan has them.
+    /// All fields of the fault, in the form that complete plans use.
     settings: Map<String, Value>,
     /// The keys of the fields that the entry has set.
     given: Vec<String>,
 }
 
 impl Reader {
-    /// Reads the value of the fault's own key: what the fault hits, an object with fields, or `true` for the defaults.
+    /// Reads the value that follows the fault's name. The value is the fault's target, an object of fields, or `true`
+    /// to use the defaults.
     fn subject(&mut self, node: &Node<'_>) -> Result<(), String> {
         let key = SUBJECTS.into_iter().find(|key| self.settings.contains_key(*key));
         let is_subject = |inner: &String| match key {
@@ -170,11 +174,11 @@ impl Reader {
             }
             (_, Some(key)) => self.set(key, node),
             (Value::String(text), None) if text == "all" => Ok(()),
-            (_, None) => Err(node.expected("true, because this fault does not hit a single host")),
+            (_, None) => Err(node.expected("`true` (this fault does not target a single host)")),
         }
     }
 
-    /// Reads the field that `object` has under the key `written`.
+    /// Reads one field of `object`. `written` is the key as it is spelled in the file.
     fn field(&mut self, object: &Node<'_>, written: &str, node: &Node<'_>) -> Result<(), String> {
         if written == "for" {
             let Some(key) = DURATIONS.into_iter().find(|key| self.settings.contains_key(*key)) else {
@@ -217,7 +221,7 @@ impl Reader {
         datacenter_number(text, self.sizes.len()).map_err(|why| node.error(why))
     }
 
-    /// Records the datacenter of a host that the fault hits.
+    /// Records the datacenter of a targeted host. Fails if the fault already targets another datacenter.
     fn enter(&mut self, datacenter: Option<usize>, node: &Node<'_>) -> Result<(), String> {
         match datacenter {
             Some(number) if *self.datacenter.get_or_insert(number) != number => Err(node.error(
@@ -227,7 +231,8 @@ impl Reader {
         }
     }
 
-    /// Reads a host by its name, or by its number as in a complete plan. `words` are the alternatives, for the error.
+    /// Reads a host, given by name or by number. Complete plans use numbers. `words` lists the other accepted values,
+    /// which the error message mentions.
     fn host(&mut self, node: &Node<'_>, words: &[&str]) -> Result<usize, String> {
         let home = self.datacenter.unwrap_or(0);
         if node.value.is_number() {
@@ -235,7 +240,7 @@ impl Reader {
         }
         let text = node.string("a host, such as \"n2\"")?;
         if ROLES.contains(&text) {
-            return Err(node.expected("a host name such as \"n2\", because a role is not possible here"));
+            return Err(node.expected("a host name such as \"n2\" (roles such as \"leader\" are not allowed here)"));
         }
         let name = host_name(text, &self.sizes, home, words).map_err(|why| node.error(why))?;
         self.enter(name.datacenter, node)?;
@@ -248,9 +253,13 @@ impl Reader {
             return Err(node.expected(r#"only the hosts on one side of the partition, such as ["n1", "n2"]"#));
         }
         let hosts = items.iter().map(|item| self.host(item, &[])).collect::<Result<Vec<_>, _>>()?;
-        // A later name may have selected a smaller datacenter.
+        // A later name may have selected a smaller datacenter, so recheck the earlier hosts.
         let size = self.sizes[self.datacenter.unwrap_or(0)];
-        if hosts.iter().any(|host| *host >= size) { Err(node.expected("hosts of one datacenter")) } else { Ok(hosts) }
+        if hosts.iter().any(|host| *host >= size) {
+            Err(node.expected("hosts that are all in the same datacenter"))
+        } else {
+            Ok(hosts)
+        }
     }
 
     /// Reads a host or a role.

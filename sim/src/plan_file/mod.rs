@@ -1,13 +1,13 @@
 //! Reads plans from JSON. docs/guide/plans.md describes the format.
 //!
-//! A *complete* plan has every required field, in the form in which the simulator writes plans. It is read as it is, so
-//! that every saved plan keeps its trace. Any other plan is *hand-written*: its fields are laid over defaults, and a
-//! fault that can never fire is an error.
+//! A *complete* plan has every required field, in the form that the simulator writes. It is read unchanged, so that a
+//! saved plan always reproduces the same trace. Any other plan is *hand-written*: its fields override the defaults, and
+//! a fault that can never fire is an error.
 //!
 //! | file | subject |
 //! |---|---|
-//! | `node.rs` | JSON values that know their place in the file, and the errors about them |
-//! | `overlay.rs` | laying fields over their defaults |
+//! | `node.rs` | JSON values with their path in the file, and error messages about them |
+//! | `overlay.rs` | merging fields with their defaults |
 //! | `faults.rs` | the short form of faults |
 //! | `effect.rs` | whether a fault can fire |
 
@@ -40,17 +40,18 @@ use crate::workload;
 use node::{Document, Node, duration, suggest};
 use overlay::Overlay;
 
-/// Size of the largest plan file, in bytes.
+/// The maximum size of a plan file, in bytes.
 const MAX_BYTES: u64 = 16 << 20;
 
-/// Time from the end of the last fault to the end of the fault phase, in a plan without a duration.
+/// The default time between the end of the last fault and the end of the fault phase. It applies if the plan sets no
+/// duration.
 const MARGIN_MS: u64 = 2_000;
 
 /// The fields that make a plan complete.
 const REQUIRED: [&str; 10] =
     ["seed", "scenario", "raft_multiplier", "hosts", "network", "clients", "keys", "trouble_ms", "calm_ms", "troubles"];
 
-/// The other fields of a complete plan, except for the workloads.
+/// The optional fields of a complete plan, other than the workloads.
 const OPTIONAL: [&str; 6] = ["snapshots", "pool", "limits", "rare_choices", "datacenter", "wan"];
 
 /// The fields that only hand-written plans have.
@@ -124,10 +125,11 @@ impl FromStr for Plan {
 }
 
 impl Plan {
-    /// Reads a plan from a file in UTF-8 or UTF-16, as [`str::parse`] reads it from a string.
+    /// Reads a plan from a UTF-8 or UTF-16 file, and parses it like [`str::parse`].
     ///
     /// # Errors
-    /// Fails if the file cannot be read or the plan is invalid. The error names the file and the place in it.
+    /// Fails if the file cannot be read or the plan is invalid. The error names the file and the location of the
+    /// problem.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, String> {
         let (path, mut bytes) = (path.as_ref(), Vec::new());
         let text = match File::open(path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes)) {
@@ -139,8 +141,8 @@ impl Plan {
         text.parse().map_err(|why| format!("{} is not a valid plan: {why}", path.display()))
     }
 
-    /// Returns a warning for each fault that starts after the fault phase and is therefore skipped. Only complete plans
-    /// can have such faults: earlier releases accepted them, so they are not errors.
+    /// Returns a warning for each fault that starts after the fault phase. Such faults are skipped, and only complete
+    /// plans can have them. They are not errors, because earlier releases accepted them.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
@@ -173,10 +175,15 @@ fn workload_keys() -> impl Iterator<Item = &'static str> {
 fn read(root: &Node<'_>) -> Result<Plan, String> {
     let fields = root.object()?;
     if fields.get("copies").is_some_and(Value::is_number) {
-        return Err("a plan with a number of `copies` tests a program: pass it to `lictor-sim test --plan`".to_owned());
+        return Err(
+            "a plan in which `copies` is a number tests your own program, not Lictor: pass the plan to `lictor-sim \
+             test --plan`"
+                .to_owned(),
+        );
     }
     let is_complete = REQUIRED.iter().all(|key| fields.contains_key(*key));
-    // A complete plan that fails here may contain short forms. If not, the code below reports the error with its place.
+    // A complete plan may fail to parse here because it contains short forms. The code below expands them, or reports
+    // the error with its path.
     if is_complete
         && !SHORT.iter().any(|key| fields.contains_key(*key))
         && let Ok(plan) = Complete::deserialize(root.value)
@@ -192,7 +199,8 @@ fn read(root: &Node<'_>) -> Result<Plan, String> {
     Ok(plan)
 }
 
-/// Rejects unknown keys at the top level. A complete plan may have any key with the value `null`, as in earlier releases.
+/// Rejects unknown top-level keys. For compatibility with earlier releases, a complete plan may have any key whose
+/// value is `null`.
 fn check_keys(root: &Node<'_>, is_complete: bool) -> Result<(), String> {
     let fields = || SHORT.into_iter().chain(REQUIRED).chain(OPTIONAL);
     let known: Vec<&str> = fields().chain(workload_keys()).collect();
@@ -215,7 +223,7 @@ fn check(plan: &Plan) -> Result<(), String> {
     Ok(())
 }
 
-/// Reads the fields that the defaults of other fields depend on.
+/// Reads the fields that determine the defaults of the other fields.
 fn read_outline(root: &Node<'_>, is_complete: bool) -> Result<Outline, String> {
     let count = |key: &str, low: usize, high: usize| {
         root.get(key).map(|node| node.integer(low as i128, high as i128).map(|count| count as usize)).transpose()
@@ -245,7 +253,8 @@ fn read_outline(root: &Node<'_>, is_complete: bool) -> Result<Outline, String> {
         if servers.is_some_and(|count| count != outline.servers) || client_agents.is_some_and(|count| count != clients)
         {
             return Err(format!(
-                "hosts: the list contradicts `servers` or `client_agents`. To change single hosts, name them: {}",
+                "hosts: the list contradicts `servers` or `client_agents`. To configure individual hosts, use an \
+                 object with host names as keys: {}",
                 json!({ "hosts": { "n1": { "drift": "1%" } } })
             ));
         }
@@ -258,7 +267,7 @@ fn read_outline(root: &Node<'_>, is_complete: bool) -> Result<Outline, String> {
         return Err("datacenters: `wan.others` must list every datacenter except the first".to_owned());
     }
     if is_complete {
-        // The plan brings its own workloads and datacenters.
+        // A complete plan specifies its workloads and datacenters, so it needs no defaults for them.
         outline.datacenters = 1;
         return Ok(outline);
     }
@@ -267,7 +276,8 @@ fn read_outline(root: &Node<'_>, is_complete: bool) -> Result<Outline, String> {
     if !supported.contains(&outline.datacenters) {
         let supported: Vec<String> = supported.iter().map(ToString::to_string).collect();
         return Err(format!(
-            "datacenters: the scenario `{}` supports {}, not {}. The scenario `wan` supports 2 to 4",
+            "datacenters: the scenario `{}` requires a datacenter count of {}, not {}. The scenario `wan` supports 2 \
+             to 4 datacenters",
             outline.scenario,
             supported.join(" or "),
             outline.datacenters
@@ -287,7 +297,8 @@ fn read_scenario(node: &Node<'_>) -> Result<ScenarioName, String> {
     text.parse().map_err(|why: String| node.error(why))
 }
 
-/// Adds the faults to the plans of their datacenters, and makes the fault phase long enough if its length is not given.
+/// Adds the faults to the plans of their datacenters. If the plan sets no duration, extends the fault phase to cover
+/// all faults.
 fn add_faults(root: &Node<'_>, plan: &mut Plan, is_complete: bool) -> Result<(), String> {
     let mut entries = Vec::new();
     for list in ["troubles", "faults"].into_iter().filter_map(|key| root.get(key)) {
@@ -295,9 +306,9 @@ fn add_faults(root: &Node<'_>, plan: &mut Plan, is_complete: bool) -> Result<(),
             entries.push((node.path.clone(), faults::read(&node, plan)?));
         }
     }
-    // The start and the end of each fault, with its place and its datacenter.
+    // The JSON path, datacenter, start time and end time of each fault.
     let mut times: Vec<(String, usize, u64, u64)> = Vec::new();
-    // The simulator itself may have written the faults of a complete plan's guests and WAN, and some of them are late.
+    // Skip the guest and WAN faults of a complete plan, because generated faults of these kinds can start too late.
     if !is_complete {
         for (number, fault) in GuestFault::of(plan)?.iter().enumerate() {
             times.push((format!("guests.faults[{number}]"), 0, fault.at_ms, fault.at_ms + fault.ms));

@@ -1,4 +1,4 @@
-//! JSON values that know their place in the file, so that every error can name it.
+//! JSON values that carry their path in the plan file, so that every error can name its location.
 
 use std::fmt::{self, Display};
 
@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 
 use crate::event_log::text::shorten;
 
-/// Words that people try, each with the word that plans use.
+/// Words that users often write by mistake. Each word is paired with the correct keyword.
 const SYNONYMS: [(&str, &str); 24] = [
     ("nodes", "servers"),
     ("agents", "client_agents"),
@@ -38,11 +38,11 @@ const SYNONYMS: [(&str, &str); 24] = [
     ("decommission", "dismissal"),
 ];
 
-/// A value and its place.
+/// A JSON value and its path in the file.
 #[derive(Clone, Debug)]
 pub(super) struct Node<'a> {
     pub(super) value: &'a Value,
-    /// The place, such as `faults[1].at`. It is empty for the whole plan.
+    /// The path, such as `faults[1].at`. The root's path is empty.
     pub(super) path: String,
 }
 
@@ -51,7 +51,7 @@ impl<'a> Node<'a> {
         Self { value, path: String::new() }
     }
 
-    /// Returns an error about this value.
+    /// Returns an error message that is prefixed with this value's path.
     pub(super) fn error(&self, why: impl Display) -> String {
         if self.path.is_empty() { why.to_string() } else { format!("{}: {why}", self.path) }
     }
@@ -61,7 +61,7 @@ impl<'a> Node<'a> {
         self.error(format!("expected {what}, but found {}", short(&self.value.to_string())))
     }
 
-    /// Returns the error for a key of this object that is not one of `known`.
+    /// Returns the error for an unknown key in this object. `known` lists the valid keys.
     pub(super) fn unknown_key(&self, key: &str, known: &[&str]) -> String {
         self.error(format!("unknown key `{}`: {}", short(key), suggest(key, known)))
     }
@@ -84,18 +84,18 @@ impl<'a> Node<'a> {
         Ok(self.object()?.iter().map(|(key, value)| (key.as_str(), self.child(key, value))).collect())
     }
 
-    /// Returns the items of a list. `what` describes the list in the error.
+    /// Returns the items of a list. If the value is not a list, the error says that `what` was expected.
     pub(super) fn items(&self, what: &str) -> Result<Vec<Self>, String> {
         let items = self.value.as_array().ok_or_else(|| self.expected(what))?.iter().enumerate();
         Ok(items.map(|(number, value)| Self { value, path: format!("{}[{number}]", self.path) }).collect())
     }
 
-    /// Returns a string. `what` describes the string in the error.
+    /// Returns the value as a string. If it is not a string, the error says that `what` was expected.
     pub(super) fn string(&self, what: &str) -> Result<&'a str, String> {
         self.value.as_str().ok_or_else(|| self.expected(what))
     }
 
-    /// Returns an integer from `low` up to and including `high`.
+    /// Returns the value as an integer in `low..=high`.
     pub(super) fn integer(&self, low: i128, high: i128) -> Result<i128, String> {
         let number = self.value.as_number().and_then(serde_json::Number::as_i128);
         number
@@ -103,7 +103,7 @@ impl<'a> Node<'a> {
             .ok_or_else(|| self.expected(&format!("an integer from {low} to {high}")))
     }
 
-    /// Returns a duration such as `"1.5s"` in nanoseconds.
+    /// Parses a duration such as `"1.5s"`, and returns it in nanoseconds.
     pub(super) fn nanos(&self) -> Result<i128, String> {
         const WHAT: &str = "a duration with a unit, such as \"2s\" or \"150ms\"";
 
@@ -124,17 +124,17 @@ impl<'a> Node<'a> {
     }
 }
 
-/// Formats milliseconds as a plan writes a duration.
+/// Formats a number of milliseconds in the duration syntax of plans.
 pub(super) fn duration(ms: u64) -> String {
     duration::format(Duration::from_millis(ms))
 }
 
-/// Shortens text from the file for an error.
+/// Truncates and sanitizes text from the file for use in an error message.
 pub(super) fn short(text: &str) -> String {
     shorten(text, 60).replace(char::is_control, "\u{fffd}")
 }
 
-/// Returns "did you mean …?" if one of `known` is similar to `word`.
+/// Returns a "did you mean" hint if a word in `known` is similar to `word`.
 pub(super) fn nearest(word: &str, known: &[&str]) -> Option<String> {
     let word = word.to_lowercase();
     let synonym = SYNONYMS.iter().find(|(tried, used)| *tried == word && known.contains(used));
@@ -142,7 +142,7 @@ pub(super) fn nearest(word: &str, known: &[&str]) -> Option<String> {
     near.map(|near| format!("did you mean `{near}`?"))
 }
 
-/// Suggests the most similar of `known`, or lists them all.
+/// Suggests the word in `known` that is most similar to `word`, or lists them all if none is similar.
 pub(super) fn suggest(word: &str, known: &[&str]) -> String {
     nearest(word, known).unwrap_or_else(|| format!("expected one of {}", known.join(", ")))
 }
@@ -159,7 +159,7 @@ pub(super) fn with_suggestion(error: &str) -> String {
     format!("{before}unknown value `{}`: {}", short(word), suggest(word, &known))
 }
 
-/// A JSON value in which no object has the same key twice. A plain [`Value`] would silently keep the last of them.
+/// A JSON value that rejects duplicate keys when it is parsed. A plain [`Value`] would silently keep the last one.
 pub(super) struct Document(pub(super) Value);
 
 impl<'de> Deserialize<'de> for Document {

@@ -1,4 +1,4 @@
-//! Lays the fields of a hand-written plan over their defaults.
+//! Merges the fields of a hand-written plan with their defaults.
 //!
 //! The JSON of the default plan serves as the schema: it supplies the keys and the types. The suffix of a key supplies its
 //! unit. A new field or workload therefore needs no code here.
@@ -14,14 +14,14 @@ use crate::scenario::Outline;
 
 const SECOND: i128 = 1_000_000_000;
 
-/// Longest duration, in nanoseconds.
+/// The maximum duration, in nanoseconds.
 const DAY: i128 = 86_400 * SECOND;
 
-/// Fields whose short names are not simply their keys without the unit.
+/// The fields with an irregular short name. Normally, the short name is the key without its unit suffix.
 const SHORT_NAMES: [(&str, &str); 4] =
     [("ms", "for"), ("ppm", "by"), ("trouble_ms", "duration"), ("calm_ms", "recovery")];
 
-/// Fields with which a run makes no progress if they are zero.
+/// The fields that must not be zero, because the run would make no progress.
 const POSITIVE: [&str; 12] = [
     "think_us",
     "patience_ms",
@@ -40,7 +40,7 @@ const POSITIVE: [&str; 12] = [
 /// The unit of a numeric field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Unit {
-    /// A duration, counted in this many nanoseconds.
+    /// A unit of time, with its length in nanoseconds and its name.
     Time(i128, &'static str),
     /// Parts per million.
     Ppm,
@@ -57,7 +57,7 @@ impl Unit {
         }
     }
 
-    /// Reads a number in this unit, or a string with a unit of its own.
+    /// Reads a value in this unit. Accepts a plain number, or a string with an explicit unit, which is converted.
     fn read(self, key: &str, node: &Node<'_>) -> Result<i128, String> {
         let (low, high, limits) = match (self, key) {
             (Self::Time(..), "by_s") => (-36_500 * 86_400, 36_500 * 86_400, "a duration of at most 100 years"),
@@ -93,27 +93,27 @@ impl Unit {
         Ok(if is_range { json!([low as i64, high as i64]) } else { json!(low as i64) })
     }
 
-    /// Rejects a bare number under a short name, which does not say what the number counts.
+    /// Rejects a number without a unit. A field's short name has no unit suffix, so the value must include the unit.
     fn require_string(self, node: &Node<'_>) -> Result<(), String> {
         let ends = node.items("a range").unwrap_or_else(|_| vec![node.clone()]);
         ends.iter().try_for_each(|end| if self == Self::Ppm { ppm(end) } else { end.nanos() }.map(drop))
     }
 }
 
-/// Reads a percentage such as `"2.5%"` in parts per million.
+/// Parses a percentage such as `"2.5%"`, and returns it in parts per million.
 fn ppm(node: &Node<'_>) -> Result<i128, String> {
     let percent = node.value.as_str().and_then(|text| text.strip_suffix('%')?.trim_end().parse::<f64>().ok());
     let ppm = percent.filter(|percent| percent.is_finite()).map(|percent| (percent * 1e4).round() as i128);
     ppm.ok_or_else(|| node.expected("a percentage, such as \"10%\""))
 }
 
-/// Returns the name of a field without its unit, if it has a unit.
+/// Returns a field's name without its unit suffix, or `None` if the field has no unit.
 pub(super) fn short_name(key: &str) -> Option<&str> {
     let special = SHORT_NAMES.iter().find(|(full, _)| *full == key).map(|(_, short)| *short);
     special.or_else(|| Unit::of(key).and(key.rsplit_once('_')).map(|(short, _)| short))
 }
 
-/// Returns all spellings of the keys of an object.
+/// Returns the short and full spellings of all keys of an object.
 pub(super) fn spellings(fields: &Map<String, Value>) -> Vec<&str> {
     let mut all = Vec::new();
     for spelling in fields.keys().flat_map(|key| short_name(key).into_iter().chain([key.as_str()])) {
@@ -124,7 +124,8 @@ pub(super) fn spellings(fields: &Map<String, Value>) -> Vec<&str> {
     all
 }
 
-/// Returns the key among `fields` that `written` stands for, or `None` if there is none.
+/// Returns the key of `fields` that `written` refers to, or `None` if no key matches. `written` can be a short or a
+/// full name.
 pub(super) fn resolve(fields: &Map<String, Value>, written: &str, node: &Node<'_>) -> Result<Option<String>, String> {
     if fields.contains_key(written) {
         return Ok(Some(written.to_owned()));
@@ -137,14 +138,14 @@ pub(super) fn resolve(fields: &Map<String, Value>, written: &str, node: &Node<'_
     Ok(key.cloned())
 }
 
-/// Reads a value that is neither an object nor a list, except for a range. `default` supplies the type.
+/// Reads a scalar value or a range. `default` determines the expected type.
 pub(super) fn scalar(default: &Value, key: &str, node: &Node<'_>) -> Result<Value, String> {
     if let Some(unit) = Unit::of(key) {
         return unit.field(default, key, node);
     }
     match default {
         Value::Bool(_) if !node.value.is_boolean() => return Err(node.expected("true or false")),
-        // A variant of an enum is an object if it has data.
+        // An enum variant with data is an object rather than a string.
         Value::String(_) if !node.value.is_object() => drop(node.string("a string")?),
         Value::Number(_) => {
             let high = if ["seed", "key"].contains(&key) { u64::MAX.into() } else { u32::MAX.into() };
@@ -155,10 +156,10 @@ pub(super) fn scalar(default: &Value, key: &str, node: &Node<'_>) -> Result<Valu
     Ok(node.value.clone())
 }
 
-/// Returns the number of the host that `text` names, and of its datacenter if `text` names one.
+/// Parses a host name such as `n2` or `n2.dc3` into a host number and an optional datacenter number.
 ///
-/// `sizes` has the number of hosts in each datacenter, and `home` is the datacenter of a name without one. `roles` are the
-/// other words that the caller accepts, for the error.
+/// `sizes` holds the number of hosts in each datacenter. `home` is the datacenter to use if the host name does not
+/// include one. `roles` lists the other values that the caller accepts, which the error message mentions.
 pub(super) fn host_name(text: &str, sizes: &[usize], home: usize, roles: &[&str]) -> Result<HostName, String> {
     let (host, datacenter) = match text.split_once('.') {
         Some((host, datacenter)) => (host, Some(datacenter_number(datacenter, sizes.len())?)),
@@ -194,7 +195,8 @@ pub(super) fn datacenter_number(text: &str, count: usize) -> Result<usize, Strin
 #[derive(Clone, Copy)]
 pub(super) struct Overlay<'a> {
     outline: &'a Outline,
-    /// Whether the value belongs to a workload's settings. The default does not show which of those are optional.
+    /// Whether the value belongs to a workload's settings. The defaults do not show which of those settings are
+    /// optional.
     is_in_workload: bool,
 }
 
@@ -203,8 +205,8 @@ impl<'a> Overlay<'a> {
         Self { outline, is_in_workload: false }
     }
 
-    /// Returns the whole plan, without the faults of `faults` and `troubles`. A plan that `is_complete` gets no optional
-    /// field that it does not have.
+    /// Returns the JSON of the whole plan, except for the `faults` and `troubles` lists. If `is_complete` is true,
+    /// absent optional fields are not filled in.
     pub(super) fn plan(self, root: &Node<'_>, is_complete: bool) -> Result<Value, String> {
         let mut first = fields_of(json!(self.outline.plan()));
         if is_complete {
@@ -249,7 +251,9 @@ impl<'a> Overlay<'a> {
                 _ => written.to_owned(),
             };
             if key != written && root.get(&key).is_some() {
-                return Err(node.error(format!("`{key}` is the same field: remove one of the two")));
+                return Err(node.error(format!(
+                    "this field is another name for `{key}`, which is also set: remove one of the two"
+                )));
             }
             let is_in_workload = workload_keys().any(|workload| workload == key);
             let merged = Self { is_in_workload, ..self }.merge(plan.get(&key).unwrap_or(&Value::Null), &key, &node)?;
@@ -273,7 +277,7 @@ impl<'a> Overlay<'a> {
         Ok(())
     }
 
-    /// Returns the value of the field `key`: `node` laid over `default`. A null default accepts any value.
+    /// Returns the value of the field `key`, after merging `node` over `default`. A null default accepts any value.
     fn merge(self, default: &Value, key: &str, node: &Node<'_>) -> Result<Value, String> {
         let is_optional = self.is_in_workload || default.is_null() || OPTIONAL.contains(&key) && default.is_object();
         if node.value.is_null() && is_optional {
@@ -307,7 +311,9 @@ impl<'a> Overlay<'a> {
             let key =
                 resolve(defaults, written, &field)?.ok_or_else(|| node.unknown_key(written, &spellings(defaults)))?;
             if key != written && node.get(&key).is_some() {
-                return Err(field.error(format!("`{key}` is the same field: remove one of the two")));
+                return Err(field.error(format!(
+                    "this field is another name for `{key}`, which is also set: remove one of the two"
+                )));
             }
             let value = self.merge(&defaults[&key], &key, &field)?;
             merged.insert(key, value);
@@ -315,7 +321,7 @@ impl<'a> Overlay<'a> {
         Ok(Value::Object(merged))
     }
 
-    /// Returns the default of an item in the list `key`.
+    /// Returns the default value of item `number` in the list `key`.
     fn item(self, list: &Value, key: &str, number: usize) -> Value {
         match key {
             "clients" if !self.is_in_workload && list.is_array() => json!(self.outline.client(number)),
@@ -325,7 +331,8 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// Returns the defaults of an optional object that the default plan lacks, or null for any other key.
+    /// Returns the default value of an optional object that is absent from the default plan. `key` names the object.
+    /// Returns null if there is no such object.
     fn template(key: &str) -> Value {
         match key {
             "snapshots" => {
@@ -348,6 +355,7 @@ impl<'a> Overlay<'a> {
                     "inflight_bytes": options.inflight_bytes,
                     "tombstone_ttl_ms": Limits::default().tombstone_ttl.as_millis() as u64,
                     "large_change": null,
+                    "offload_rows": null,
                 })
             }
             _ => Value::Null,

@@ -1,3 +1,5 @@
+//! Tests the parsing of plan files: defaults, short forms and error messages.
+
 use super::*;
 use crate::fault::{KINDS, Needs};
 
@@ -5,7 +7,7 @@ fn plan(json: &Value) -> Plan {
     json.to_string().parse().unwrap_or_else(|why| panic!("{json}: {why}"))
 }
 
-/// Returns the complete form of a fault in a cluster of three servers and two client agents.
+/// Expands a fault to its complete form. The cluster has three servers and two client agents.
 fn expanded(fault: &Value) -> Value {
     plan(&json!({ "scenario": "cluster", "faults": [fault] })).faults[0].fault.to_json()
 }
@@ -37,7 +39,7 @@ fn every_scenario_has_defaults_that_can_be_saved() {
 }
 
 #[test]
-fn generated_plans_are_read_as_they_are_also_with_short_fields() {
+fn generated_plans_round_trip_as_complete_and_hand_written() {
     for scenario in SCENARIOS {
         for seed in 0..12 {
             let name = scenario.name.parse::<ScenarioName>().unwrap().for_seed(seed);
@@ -117,13 +119,13 @@ fn short_forms_expand() {
 }
 
 #[test]
-fn faults_are_sorted_and_the_plan_outlasts_them() {
+fn faults_are_sorted_and_extend_the_fault_phase() {
     let plan = plan(&json!({ "faults": [{ "at": "1m", "pause": "n1", "for": "30s" }, { "crash": "n1" }] }));
     assert_eq!((plan.faults[0].at_ms, plan.faults[1].at_ms, plan.fault_ms), (2_000, 60_000, 92_000));
 }
 
 #[test]
-fn faults_reach_other_datacenters() {
+fn faults_can_target_other_datacenters() {
     let faults = json!([
         { "at": "20s", "crash": "n2.dc2" },
         { "pause": "leader.dc3" },
@@ -139,7 +141,7 @@ fn faults_reach_other_datacenters() {
 }
 
 #[test]
-fn fields_override_their_defaults_one_by_one() {
+fn fields_override_their_defaults_individually() {
     let plan = plan(&json!({
         "scenario": "locks",
         "recovery": "1m",
@@ -164,7 +166,7 @@ fn workloads_can_be_added_and_removed() {
 }
 
 #[test]
-fn mistakes_in_fields_name_their_place_and_the_remedy() {
+fn field_errors_name_the_path_and_the_remedy() {
     assert_errors(&[
         ("", "the smallest plan is {}"),
         ("[]", "expected an object"),
@@ -178,9 +180,12 @@ fn mistakes_in_fields_name_their_place_and_the_remedy() {
         (r#"{"servers": 3, "hosts": [{}]}"#, "hosts: the list contradicts `servers`"),
         (r#"{"hosts": {"n4": {}}}"#, "hosts: there is no host `n4`: the plan has n1 to n3"),
         (r#"{"scenario": "lock"}"#, "scenario: unknown scenario `lock`: did you mean `locks`?"),
-        (r#"{"scenario": "locks", "datacenters": 2}"#, "datacenters: the scenario `locks` supports 1, not 2"),
+        (
+            r#"{"scenario": "locks", "datacenters": 2}"#,
+            "datacenters: the scenario `locks` requires a datacenter count of 1, not 2",
+        ),
         (r#"{"duration": 30}"#, r#"duration: expected a duration with a unit"#),
-        (r#"{"duration": "1s", "trouble_ms": 5}"#, "`trouble_ms` is the same field"),
+        (r#"{"duration": "1s", "trouble_ms": 5}"#, "another name for `trouble_ms`"),
         (r#"{"network": {"latancy": "1ms"}}"#, "network: unknown key `latancy`: did you mean `latency`?"),
         (r#"{"network": {"latency": ["2ms", "1ms"]}}"#, "network.latency: expected a range that starts with its lower"),
         (r#"{"network": {"loss": 0.1}}"#, "network.loss: expected a percentage"),
@@ -193,7 +198,7 @@ fn mistakes_in_fields_name_their_place_and_the_remedy() {
 }
 
 #[test]
-fn mistakes_in_faults_name_their_place_and_the_remedy() {
+fn fault_errors_name_the_path_and_the_remedy() {
     for (fault, expected) in [
         (r#""crash""#, "faults[0]: expected a fault"),
         (r#"{"at": "2s"}"#, "faults[0]: the entry names no fault"),

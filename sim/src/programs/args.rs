@@ -15,7 +15,7 @@ use super::run::Program;
 use super::text::shell_word;
 use crate::workspace::processors;
 
-/// Default number of runs for each processor, and the most runs at a time.
+/// The default number of concurrent runs per CPU.
 const JOBS_PER_PROCESSOR: usize = 10;
 const MAX_JOBS: usize = 200;
 
@@ -51,11 +51,11 @@ pub(crate) struct TestArgs {
     /// Kinds of fault to inject, separated by commas [default: all]
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = fault_names())]
     faults: Vec<String>,
-    /// Time after which a run begins no further fault
+    /// Length of the fault phase of each run. No fault starts after this time
     #[arg(long, value_name = "TIME", default_value = "40s", value_parser = parse_time)]
     pub(super) duration: Duration,
-    /// Regular expression for the lines that a copy prints while it acts as the lock holder. Enables the rules
-    /// `two-leaders` and `abandoned-lock`
+    /// Regular expression that identifies a copy acting as the lock holder. It is matched against each line that the
+    /// copy prints. Enables the rules `two-leaders` and `abandoned-lock`
     #[arg(long, value_name = "REGEX", allow_hyphen_values = true, help_heading = "Rules")]
     pub(super) acts: Option<Regex>,
     /// Count only keys with this prefix as locks [default: every key that a session acquires]
@@ -74,20 +74,20 @@ pub(crate) struct TestArgs {
     #[arg(long, value_name = "RULES", value_delimiter = ',', help_heading = "Rules")]
     #[arg(value_parser = ["two-leaders", "abandoned-lock", "stuck-watch", "busy-loop", "gave-up"])]
     skip: Vec<String>,
-    /// Time that a copy gets to start, and to act once it holds a lock. It gets a little over twice that time to retry after
-    /// an error, and to take over a free lock [default: 30s]
+    /// Time limit for a copy to start, and to act after acquiring a lock. The limit for retrying after an error or
+    /// taking over a free lock is a little over twice this value [default: 30s]
     #[arg(long, value_name = "TIME", value_parser = parse_time, help_heading = "Rules")]
     patience: Option<Duration>,
-    /// Number of runs at a time [default: ten per CPU]
+    /// Number of concurrent runs [default: ten per CPU]
     #[arg(long, value_name = "N", value_parser = RangedU64ValueParser::<usize>::new().range(1..=MAX_JOBS as u64))]
     jobs: Option<usize>,
     /// Run all seeds, instead of stopping at the first failure
     #[arg(long)]
     pub(super) keep_going: bool,
-    /// Report the first failure without searching for the faults that it needs
+    /// Report the first failure without shrinking it to the faults that cause it
     #[arg(long)]
     pub(super) no_shrink: bool,
-    /// Folder for the plan and the page of a failure
+    /// Folder for the plan and the HTML report of a failure
     #[arg(long, short, value_name = "FOLDER", default_value = ".", help_heading = "Reports")]
     pub(super) output: PathBuf,
     /// Print the result as JSON instead of text
@@ -96,7 +96,7 @@ pub(crate) struct TestArgs {
     /// Also write the result to this file as JUnit XML
     #[arg(long, value_name = "FILE", help_heading = "Reports")]
     pub(super) junit: Option<PathBuf>,
-    /// Also print the story of each run that passes
+    /// Also print a summary of the events in each run that passes
     #[arg(long, short, conflicts_with = "json", help_heading = "Reports")]
     pub(super) verbose: bool,
     /// The program and its arguments
@@ -113,7 +113,7 @@ fn fault_names() -> PossibleValuesParser {
 
 fn parse_key(text: &str) -> Result<String, String> {
     if text.starts_with('/') {
-        Err("keys do not begin with a slash: remove it".to_owned())
+        Err("a key must not begin with a slash: remove the leading slash".to_owned())
     } else {
         Ok(text.to_owned())
     }
@@ -138,7 +138,7 @@ impl TestArgs {
         self.jobs.unwrap_or_else(|| (JOBS_PER_PROCESSOR * processors()).min(MAX_JOBS))
     }
 
-    /// Returns the kinds of fault to draw.
+    /// Returns the kinds of fault that generated plans may contain.
     pub(super) fn actions(&self) -> Vec<Action> {
         if self.faults.is_empty() || self.faults.iter().any(|name| name == "all") {
             return Action::value_variants().to_vec();
@@ -163,7 +163,7 @@ impl TestArgs {
         self.command.iter().map(|word| shell_word(&word.to_string_lossy())).collect::<Vec<_>>().join(" ")
     }
 
-    /// Returns the shell command that runs a plan with the same program and the same rules.
+    /// Returns the shell command that replays a plan. The command uses the current program and rules.
     pub(super) fn replay_command(&self, plan: &Path) -> String {
         let patience = self.patience.map(|patience| humantime::format_duration(patience).to_string());
         let options = [

@@ -1,4 +1,5 @@
-//! Runs many plans side by side, each on a thread of its own. Runs mostly wait, so there are more of them than processors.
+//! Runs many plans in parallel, each on a separate thread. Runs spend most of their time waiting, so there are more
+//! threads than CPUs.
 
 use std::sync::Mutex;
 use std::thread;
@@ -8,21 +9,21 @@ use super::faults::Plan;
 use super::host::interrupt::is_interrupted;
 use super::run::{Outcome, Program, run};
 
-/// Longest time for which the start of one run delays that of the next. Starting all programs at once would make all of
-/// them slow.
+/// The maximum delay between the starts of two runs. Each run waits for the previous run's programs to start, because
+/// starting all programs at once would slow them all down.
 const START_TIME: Duration = Duration::from_secs(2);
 
-/// Stack of a run's thread: that of a main thread.
+/// The stack size of a run's thread. It equals the stack size of a main thread.
 const STACK_BYTES: usize = 8 << 20;
 
-/// Runs plans in order, at most `jobs` at a time, and passes each outcome to `finished` with the plan's position.
+/// Runs plans in order, at most `jobs` at a time, and passes each plan's index and outcome to `finished`.
 ///
-/// A plan for which `is_needless` returns true is skipped, or its run is stopped.
+/// If `should_skip` returns true for a plan's index, the plan is skipped, or stopped if it is already running.
 pub(super) fn run_all(
     program: &Program,
     plans: impl Iterator<Item = Plan> + Send,
     jobs: usize,
-    is_needless: impl Fn(usize) -> bool + Sync,
+    should_skip: impl Fn(usize) -> bool + Sync,
     finished: impl Fn(usize, Outcome) + Sync,
 ) {
     let threads = jobs.min(plans.size_hint().1.unwrap_or(jobs));
@@ -30,7 +31,7 @@ pub(super) fn run_all(
     let work = || {
         loop {
             let mut turn = queue.lock().expect("no thread panics while it holds the queue");
-            let Some((number, plan)) = turn.find(|(number, _)| is_interrupted() || !is_needless(*number)) else {
+            let Some((number, plan)) = turn.find(|(number, _)| is_interrupted() || !should_skip(*number)) else {
                 return;
             };
             if is_interrupted() {
@@ -39,7 +40,7 @@ pub(super) fn run_all(
             let (mut turn, began) = (Some(turn), Instant::now());
             let outcome = run(program, &plan, |have_started| {
                 turn.take_if(|_| have_started || began.elapsed() > START_TIME);
-                is_interrupted() || is_needless(number)
+                is_interrupted() || should_skip(number)
             });
             drop(turn);
             finished(number, outcome);

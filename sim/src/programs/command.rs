@@ -1,4 +1,4 @@
-//! The command `lictor-sim test`: runs the seeds, shrinks the first failure, and reports.
+//! The `lictor-sim test` command, which runs the seeds, shrinks the first failure and reports the result.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,12 +21,13 @@ use super::run::{Outcome, Program};
 use super::shrink::{REPEATS, Shrunk, shrink};
 use super::text::count;
 
-/// What the runs have found so far.
+/// The accumulated results of the runs so far.
 #[derive(Debug, Default)]
 struct Results {
     runs: Vec<RunSummary>,
     notes: BTreeSet<String>,
-    /// The first run with a violation, or else the first one in which the program could not be tested.
+    /// The first run with a violation. If no run has a violation, this is the first run that could not test the
+    /// program.
     first_failure: Option<Outcome>,
     has_acted: bool,
     has_locks: bool,
@@ -46,13 +47,14 @@ impl Results {
         }
     }
 
-    /// Returns why runs that have all passed prove nothing, if that is so.
-    fn emptiness(&self, args: &TestArgs) -> Option<&'static str> {
+    /// Checks whether the passing runs exercised the requested rules. If they did not, returns a message that explains
+    /// why the result is inconclusive.
+    fn inconclusive_reason(&self, args: &TestArgs) -> Option<&'static str> {
         let watches_keys = !args.fenced.is_empty() || !args.never_decreases.is_empty();
         if args.acts.is_some() && !self.has_acted {
             Some("no line of output matched --acts in any run")
         } else if watches_keys && !self.has_watched_write {
-            Some("no run wrote a key that --fenced or --never-decreases names")
+            Some("no run wrote to any key given with --fenced or --never-decreases")
         } else {
             None
         }
@@ -63,31 +65,33 @@ impl Results {
         let notes = [
             (
                 self.has_locks && args.acts.is_none(),
-                "The program uses locks. Pass --acts to check two-leaders and abandoned-lock.",
+                "The program uses locks. Pass --acts to check the rules `two-leaders` and `abandoned-lock`.",
             ),
             (
                 !self.has_locks && args.acts.is_some(),
-                "No copy acquired a lock, so two-leaders and abandoned-lock had nothing to check.",
+                "No copy of the program acquired a lock, so the rules `two-leaders` and `abandoned-lock` had nothing \
+                 to check.",
             ),
             (
                 !has_faults && args.plan.is_none() && !args.actions().is_empty(),
-                "No fault fired, because the program exited or made no request that the faults apply to.",
+                "No fault was injected, because the program exited or made no request that the faults apply to.",
             ),
         ];
         self.notes.extend(notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()));
     }
 }
 
-/// Runs the command.
+/// Runs the `test` command and returns its exit code.
 pub(crate) fn test(args: &TestArgs) -> Result<ExitCode, String> {
     let given = args.plan.as_deref().map(|path| Plan::load(path, args.size())).transpose()?;
     fs::create_dir_all(&args.output).map_err(|why| format!("cannot create {}: {why}", args.output.display()))?;
     if let Some(path) = &args.junit {
-        // This fails before the runs if the file cannot be written.
+        // Fail before the runs start if the file cannot be written.
         write(path, "")?;
     }
     interrupt::listen().map_err(|why| format!("cannot handle signals: {why}"))?;
-    // Each run needs a few dozen files. If the limit cannot be raised, a run that reaches it says so.
+    // Each run needs a few dozen file descriptors. If the limit cannot be raised, a run that reaches it reports the
+    // error.
     let files = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
     let (program, began) = (args.program(), Instant::now());
@@ -103,7 +107,7 @@ pub(crate) fn test(args: &TestArgs) -> Result<ExitCode, String> {
     results.runs.sort_by_key(|run| run.seed);
     let summary = Summary {
         program: args.command_line(),
-        emptiness: results.emptiness(args).filter(|_| failure.is_none() && !is_interrupted),
+        inconclusive_reason: results.inconclusive_reason(args).filter(|_| failure.is_none() && !is_interrupted),
         is_interrupted,
         planned: if given.is_some() { 1 } else { args.seeds().end - args.seeds().start },
         runs: results.runs,
@@ -161,13 +165,14 @@ fn progress_bar(bar: ProgressBar, template: &str) -> ProgressBar {
     bar
 }
 
-/// Shrinks a violation, and writes its plan and its page.
+/// Shrinks a violation, and writes its plan file and HTML report.
 fn explain(args: &TestArgs, program: &Program, outcome: Outcome) -> Result<Failure, String> {
     let (seed, fired) = (outcome.plan.seed, outcome.fired.len());
     let shrunk = match outcome.rule() {
         Some(rule) if !args.no_shrink && args.plan.is_none() && !is_interrupted() => {
             complain!(
-                "searching for the faults that seed {seed} needs, with {REPEATS} runs of each candidate (Ctrl-C skips this)"
+                "searching for the faults that make seed {seed} fail, with {REPEATS} runs of each candidate plan \
+                 (Ctrl-C skips the search)"
             );
             let bar = progress_bar(ProgressBar::no_length(), "{elapsed_precise} shrinking");
             let shrunk = shrink(program, outcome, rule, args.jobs());

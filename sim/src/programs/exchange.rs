@@ -1,4 +1,4 @@
-//! Summaries of a program's requests and of the responses to them, with the facts that faults and rules depend on.
+//! Summarizes a program's requests and their responses. A summary keeps only the facts that faults and rules need.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
@@ -12,16 +12,16 @@ use lictor_core::id::SessionId;
 
 use super::text::{printable, quote};
 
-/// Header with the index that a client passes to its next blocking query.
+/// The response header that holds the index. A client passes this index to its next blocking query.
 pub(super) const INDEX_HEADER: &str = "x-consul-index";
 
-/// Amount by which the fault `index-backwards` raises an index before it lets the index fall. No real index gets as high.
+/// The amount that the `index-backwards` fault temporarily adds to an index. Real indexes never get this high.
 pub(super) const INDEX_JUMP: u64 = 1_000_000;
 
-/// Parameters that may differ between repetitions of a request.
+/// The query parameters that may change when a request is repeated.
 const VARYING_PARAMS: [&str; 6] = ["index", "wait", "cas", "acquire", "release", "hash"];
 
-/// Most characters of a request line that are kept.
+/// The maximum number of characters to keep from a request line.
 const MAX_LINE: usize = 200;
 
 /// The purpose of a request.
@@ -35,7 +35,7 @@ pub(super) enum Kind {
     Renew,
     /// Destroys a session or releases a lock.
     Release,
-    /// Changes anything else.
+    /// Any other write.
     Write,
     /// A blocking query.
     Watch,
@@ -49,35 +49,35 @@ impl Kind {
     }
 }
 
-/// A request of a copy.
+/// A summary of a request that a copy of the program sent.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
     pub(super) copy: usize,
     pub(super) kind: Kind,
     /// The method and the URL, without any token.
     pub(super) line: String,
-    /// A hash that is equal for repetitions of the request.
+    /// A hash that identifies the requested resource. Repetitions of the request have the same hash.
     pub(super) resource: u64,
-    /// The parameters `?index` and `?wait` of a blocking query.
+    /// The `?index` parameter of a blocking query.
     pub(super) index: u64,
     pub(super) wait: Option<Duration>,
-    /// The key, if the request names exactly one or acquires one.
+    /// The key, if the request names exactly one key or acquires a lock on a key.
     pub(super) key: Option<Bytes>,
     pub(super) session: Option<SessionId>,
     /// Whether the request destroys `session`.
     pub(super) destroys_session: bool,
-    /// Whether the servers apply the write only if an index or a session matches.
+    /// Whether the write is conditional. The servers apply a conditional write only if an index or a session matches.
     pub(super) is_conditional: bool,
-    /// Whether the agent answers without asking a server.
+    /// Whether the agent answers without contacting a server.
     pub(super) is_local: bool,
     /// Whether the request is a read with the default consistency.
     pub(super) is_default_read: bool,
-    /// The number of key prefixes whose values the request reads.
+    /// The number of prefix reads in the request that return values.
     pub(super) prefixes: usize,
 }
 
 impl Request {
-    /// Summarizes a request. `call` is its translation, unless the request is invalid.
+    /// Summarizes an HTTP request. `call` is the corresponding API request, or `None` if the HTTP request is invalid.
     pub(super) fn new(copy: usize, method: &Method, uri: &Uri, call: Option<&api::Request>) -> Self {
         fn name(param: &str) -> &str {
             param.split('=').next().unwrap_or_default()
@@ -113,7 +113,7 @@ impl Request {
     }
 
     fn classify(&mut self, call: &api::Request) {
-        // The index of an event list is a hash, which has no order.
+        // Skip local reads: the index of an event list is a hash, so it is not ordered.
         if let Some(read) = call.read_options().filter(|_| !self.is_local && self.kind == Kind::Read) {
             (self.index, self.wait) = (read.index.0, read.wait);
             self.kind = if self.index > 0 { Kind::Watch } else { Kind::Read };
@@ -161,32 +161,32 @@ impl Request {
     }
 }
 
-/// What the end of a request means for the program.
+/// The outcome of a request from the program's point of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Meaning {
     /// The write was applied.
     Applied,
-    /// The condition of the write did not hold, or the lock is taken.
+    /// The write's condition failed, or the lock is held by another session.
     Refused,
     /// The request's session does not exist.
     NoSession,
-    /// The result of a read. For a single key, this has the session that holds the key.
+    /// The result of a read. For a single-key read, the field holds the session that has locked the key.
     Data(Option<SessionId>),
     /// An error after which a retry may succeed.
     Transient,
-    /// An error that a retry would get again.
+    /// A permanent error that would recur on a retry.
     Invalid,
-    /// The client lost interest.
+    /// The client cancelled the request.
     Cancelled,
 }
 
-/// The end of a request.
+/// A summary of how a request ended.
 #[derive(Clone, Debug)]
 pub(super) struct Answer {
     pub(super) meaning: Meaning,
     /// The value of the header `X-Consul-Index`.
     pub(super) index: Option<u64>,
-    /// A hash that is equal for equal responses.
+    /// A hash of the response, used to detect identical responses.
     pub(super) digest: u64,
     pub(super) text: String,
 }
@@ -203,7 +203,7 @@ impl Answer {
         Self { meaning, ..Self::missing("abandoned by the copy") }
     }
 
-    /// Summarizes a response. `reply` is the agent's reply, unless the response was made without the agent.
+    /// Summarizes an HTTP response. `reply` is the agent's reply, or `None` if the agent was not involved.
     pub(super) fn new(request: &Request, reply: Option<&Reply>, response: &http::Response<Bytes>) -> Self {
         let (status, body) = (response.status(), response.body());
         let index = response.headers().get(INDEX_HEADER).and_then(|index| index.to_str().ok()?.parse().ok());

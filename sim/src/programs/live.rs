@@ -16,35 +16,36 @@ use lictor_core::view::View;
 use lictor_sim::Cluster;
 use lictor_sim::cluster::{client, expecting_server};
 
-/// Longest time between two steps of an event loop.
+/// The maximum time between two steps of an event loop.
 const TICK: Duration = Duration::from_millis(25);
 
-/// Most time that passes in one step. If the machine is so busy that a step comes later, the clock falls behind real
-/// time. All deadlines then last longer, so a slow machine does not make a program look faulty.
+/// The maximum virtual time that passes in one step. If a busy machine delays a step for longer, the clock falls behind
+/// real time. This extends all deadlines, so a slow machine does not make a program look faulty.
 const LONGEST_STEP: Duration = Duration::from_millis(100);
 
-/// Longest virtual time in which the cluster must form.
+/// The time limit for the cluster to form, in virtual time.
 const BOOTSTRAP_LIMIT: Duration = Duration::from_secs(120);
 
-/// Amount that a write adds to the size of the history, besides its URL and body.
+/// The estimated overhead of one write in the history, in bytes. It is added to the size of the URL and body.
 const WRITE_OVERHEAD: usize = 512;
 
-/// Hosts 1 to `servers` are servers, and the following hosts are client agents.
+/// A simulated cluster that follows real time. Hosts 1 to `servers` are servers, and the remaining hosts are client
+/// agents.
 #[derive(Debug)]
 pub(super) struct Live {
     pub(super) cluster: Cluster,
     api: Api,
     pub(super) servers: u64,
     pub(super) hosts: u64,
-    /// The virtual time at which real time began.
+    /// The virtual time at which the cluster started to follow real time.
     start: Instant,
     last_step: std::time::Instant,
     isolated: BTreeSet<u64>,
-    /// A leader's view for stale reads, and the time at which it was current.
+    /// A saved copy of the leader's view, and the time at which it was saved. Stale reads are served from this copy.
     frozen: Option<(Arc<View>, Instant)>,
-    /// The calls whose replies nobody waits for.
+    /// The calls whose replies will be discarded.
     ignored: Vec<CallId>,
-    /// Estimated size of all writes so far. The simulator keeps every committed log entry in memory.
+    /// The estimated size of all writes so far. The simulator keeps every committed log entry in memory.
     pub(super) history_bytes: usize,
 }
 
@@ -76,18 +77,18 @@ impl Live {
         }
     }
 
-    /// Returns the time since the cluster has formed.
+    /// Returns the time since the cluster formed.
     pub(super) fn now(&self) -> Duration {
         self.cluster.now().since(self.start)
     }
 
-    /// Returns the real time until the next call of [`step`](Self::step).
+    /// Returns how long the caller may wait before calling [`step`](Self::step) again, in real time.
     pub(super) fn idle_time(&self) -> Duration {
         let next = self.cluster.next_event().map_or(TICK, |next| next.since(self.cluster.now()));
         next.min(TICK).saturating_sub(self.last_step.elapsed())
     }
 
-    /// Lets the cluster catch up with real time.
+    /// Advances the cluster to catch up with real time.
     pub(super) fn step(&mut self) {
         let now = std::time::Instant::now();
         self.cluster.run(now.duration_since(std::mem::replace(&mut self.last_step, now)).min(LONGEST_STEP));
@@ -99,7 +100,7 @@ impl Live {
         self.ignored.retain(|call| cluster.take_reply(*call).is_none() && cluster.is_open(*call));
     }
 
-    /// Translates a request as a real agent does, and adds a write to the size of the history.
+    /// Translates an HTTP request as a real agent would. If the request is a write, adds its size to `history_bytes`.
     pub(super) fn translate(&mut self, request: http::Request<Bytes>) -> Translation {
         if request.method() != http::Method::GET && !request.uri().path().starts_with("/v1/session/renew/") {
             self.history_bytes += WRITE_OVERHEAD + request.uri().path().len() + request.body().len();
@@ -138,18 +139,19 @@ impl Live {
         true
     }
 
-    /// Keeps the leader's current state for [`read_frozen`](Self::read_frozen).
+    /// Saves the leader's current view for [`read_frozen`](Self::read_frozen).
     pub(super) fn freeze(&mut self) {
         let view = self.cluster.leader().map(|leader| Arc::clone(self.cluster.agent(leader).view()));
         self.frozen = view.map(|view| (view, self.cluster.now()));
     }
 
-    /// Answers a read as the leader would have at the last [`freeze`](Self::freeze), if that is possible.
+    /// Answers a read from the view saved by the last [`freeze`](Self::freeze). Returns `None` if there is no view or
+    /// the view cannot answer the read.
     pub(super) fn read_frozen(&self, call: &Call) -> Option<Reply> {
         self.frozen.as_ref().and_then(|(view, at)| view.answer(*at, call))
     }
 
-    /// Starts the agent on a host again, unless it is running.
+    /// Restarts the agent on a host, unless it is already running.
     pub(super) fn restart(&mut self, host: u64) {
         self.cluster.power_on(host);
         self.rejoin(host);
@@ -168,7 +170,7 @@ impl Live {
         self.rejoin(host);
     }
 
-    /// Joins a host to the servers. Gossip alone would take up to 30 seconds to reconnect it.
+    /// Makes a host rejoin the servers. Gossip alone would take up to 30 seconds to reconnect the host.
     fn rejoin(&mut self, host: u64) {
         if self.cluster.is_running(host) {
             (1..=self.servers).filter(|server| *server != host).for_each(|server| self.cluster.join(host, server));

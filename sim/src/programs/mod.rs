@@ -1,16 +1,17 @@
-//! The commands `test` and `serve`, which run a simulated cluster in real time for unmodified programs.
+//! The `test` and `serve` commands, which run a simulated cluster in real time for unmodified programs. `test` runs
+//! several instances of the program, called *copies*.
 //!
 //! Each module uses only those below it in this table.
 //!
 //! | module | subject |
 //! |---|---|
 //! | `command`, `serve` | **start here**: the two commands |
-//! | `report` | the text, the page, JSON and JUnit |
-//! | `shrink`, `batch` | many runs side by side |
-//! | `run`, `proxy` | the event loop of one run, and the path of its requests |
+//! | `report` | reports as text, HTML, JSON and JUnit |
+//! | `shrink`, `batch` | running many plans in parallel |
+//! | `run`, `proxy` | the event loop of one run, and the forwarding of its requests |
 //! | `args` | the options of `test` |
-//! | `faults` | plans, and the decision when to inject which fault |
-//! | `judge` | the rules that a program must keep |
+//! | `faults` | plans, and deciding when to inject each fault |
+//! | `judge` | the rules that a program must follow |
 //! | `live` | the cluster and its clock |
 //! | `host` | processes, pseudo-terminals, ports and signals of the real machine |
 //! | `exchange`, `timeline`, `text` | descriptions of requests, events and values |

@@ -1,4 +1,4 @@
-//! Carries the requests of the copies to their agents and the responses back, as far as the faults allow.
+//! Forwards the copies' requests to their agents and returns the responses, applying the active faults to both.
 
 use std::collections::BTreeMap;
 use std::task::Poll;
@@ -16,10 +16,11 @@ use super::host::port::{Arrival, RESPONSE_MEMORY, Responder, plain, too_much_unr
 use super::judge::{Judge, Writer};
 use super::live::Live;
 
-/// Most memory that the results of one copy's open prefix reads may need. Each reply crosses the simulated network in full.
+/// The memory limit for prefix reads. It applies to the combined results of one copy's open reads. The limit is needed
+/// because each reply crosses the simulated network in full.
 const PREFIX_READ_MEMORY: usize = 64 << 20;
 
-/// The parts of a run that the proxy works with.
+/// The components of a run that the proxy uses.
 #[derive(Debug)]
 pub(super) struct Parts {
     pub(super) live: Live,
@@ -42,11 +43,11 @@ enum Stage {
     Unsent(Question),
     Sent(Question, CallId),
     Answered(http::Response<Bytes>, Answer),
-    /// The connection is to be closed, for this reason.
+    /// The connection will be closed without a response, for the given reason.
     Broken(&'static str),
 }
 
-/// A request whose client waits for the response.
+/// A request whose client is waiting for the response.
 #[derive(Debug)]
 struct Open {
     request: Request,
@@ -61,15 +62,16 @@ pub(super) struct Proxy {
     open: Vec<Open>,
     /// The origin of each write that is in flight or has an unknown outcome.
     writers: BTreeMap<CallId, Writer>,
-    /// The last committed entry that the judge has seen.
+    /// The index of the last committed entry that was reported to the judge.
     judged: Index,
-    /// The size of each value in the store, and their sum.
+    /// The size of each value in the store. `stored_bytes` is the sum of these sizes.
     sizes: BTreeMap<Bytes, usize>,
     stored_bytes: usize,
 }
 
 impl Proxy {
-    /// Takes a request. A port with a higher number than the copies belongs to the user's check, which is not judged.
+    /// Accepts a request. Each copy has one port. One more port follows, which belongs to the `--check` command.
+    /// Requests to that last port are exempt from rules and faults.
     pub(super) fn accept(&mut self, parts: &mut Parts, arrival: Arrival) {
         let Arrival { port: copy, request, responder } = arrival;
         let (method, uri) = (request.method().clone(), request.uri().clone());
@@ -88,7 +90,7 @@ impl Proxy {
             false => answered(
                 &request,
                 None,
-                plain(StatusCode::TOO_MANY_REQUESTS, "too many reads of large prefixes are open"),
+                plain(StatusCode::TOO_MANY_REQUESTS, "too many reads of large key prefixes are in progress"),
             ),
         };
         if is_judged(parts, &request) {
@@ -99,7 +101,8 @@ impl Proxy {
         self.open.push(Open { request, responder, began: parts.judge.facts.now, stage, alteration: None });
     }
 
-    /// Returns whether the results of a request and of its copy's open requests fit, even if each reads the whole store.
+    /// Returns whether a request's result fits within the memory limit. The other open requests of the same copy count
+    /// toward the limit. Assumes that each prefix read returns the whole store.
     fn has_memory_for(&self, request: &Request) -> bool {
         let others = self.open.iter().filter(|open| {
             open.request.copy == request.copy && matches!(open.stage, Stage::Unsent(_) | Stage::Sent(..))
@@ -108,7 +111,7 @@ impl Proxy {
         request.prefixes == 0 || prefixes() * self.stored_bytes <= PREFIX_READ_MEMORY
     }
 
-    /// Closes the connections of a copy whose process has ended.
+    /// Closes the connections of a copy whose process has exited.
     pub(super) fn drop_copy(&mut self, live: &mut Live, copy: usize) {
         for open in self.open.extract_if(.., |open| open.request.copy == copy) {
             if let Stage::Sent(_, call) = open.stage {
@@ -128,7 +131,7 @@ impl Proxy {
         }
         // The judge must know who holds a lock before it sees the reply to an acquisition.
         self.report_changes(parts);
-        // One write can wake many queries with large results, so their size is limited before they are serialized.
+        // One write can wake many queries with large results, so check the memory limit before serializing each result.
         let mut held: BTreeMap<usize, usize> = BTreeMap::new();
         self.open.iter().for_each(|open| *held.entry(open.request.copy).or_default() += open.response_bytes());
         for open in &mut self.open {
@@ -163,7 +166,7 @@ impl Proxy {
         judge.retain_sessions(|id| live.cluster.committed_session(id).is_some());
     }
 
-    /// Hands the responses to their clients, and forgets the requests whose clients have left.
+    /// Sends the completed responses to their clients, and drops the requests whose clients have disconnected.
     pub(super) fn deliver(&mut self, parts: &mut Parts) {
         let has_ended = |open: &mut Open| {
             let is_complete = matches!(open.stage, Stage::Answered(..) | Stage::Broken(_));
@@ -181,7 +184,7 @@ impl Proxy {
                     if let Stage::Sent(_, call) = stage {
                         abandon(&mut parts.live, &request, call);
                     }
-                    // A client that leaves a blocking query may simply have cancelled it.
+                    // A client that disconnects from a blocking query may have cancelled it rather than timed out.
                     Answer::abandoned(parts.injector.has_active_faults() && request.kind != Kind::Watch)
                 }
             };
@@ -193,8 +196,8 @@ impl Proxy {
     }
 }
 
-/// Gives up a call whose client has left. A write that was sent still takes effect, which matters when a paused copy resumes
-/// and times out at once.
+/// Abandons a call whose client has disconnected. A write that was already sent still takes effect. This matters when a
+/// paused copy resumes and its request immediately times out.
 fn abandon(live: &mut Live, request: &Request, call: CallId) {
     if request.kind.is_read() { live.hang_up(call) } else { live.ignore(call) }
 }
@@ -256,12 +259,13 @@ impl Open {
         };
     }
 
-    /// Returns the copy's own client agent, or the first server for the user's check.
+    /// Returns the host that serves this request: the copy's client agent, or the first server for the `--check`
+    /// command.
     fn host(&self, parts: &Parts) -> u64 {
         if is_judged(parts, &self.request) { parts.live.servers + 1 + self.request.copy as u64 } else { 1 }
     }
 
-    /// Turns the agent's reply into the next stage.
+    /// Builds the response from the agent's reply, applies the faults to it, and returns the request's next stage.
     fn handle_reply(&self, parts: &mut Parts, question: &Question, reply: Reply) -> Stage {
         let mut response = question.respond(reply.clone());
         if let Some(header) = response.headers_mut().get_mut(INDEX_HEADER) {

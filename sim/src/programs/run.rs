@@ -1,4 +1,4 @@
-//! One run: a cluster, the copies of the program, and the event loop that connects them.
+//! Executes one run, which consists of a cluster, the copies of the program, and the event loop that connects them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -21,19 +21,19 @@ use super::proxy::{Parts, Proxy};
 use super::text::seconds;
 use super::timeline::{Timeline, Topic};
 
-/// Time until a copy that has exited is started again, as by a service manager.
+/// The delay before a copy is restarted after it exits. The restart imitates a service manager.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
-/// Longest run of the user's check.
+/// The time limit for the `--check` command.
 const CHECK_LIMIT: Duration = Duration::from_secs(120);
 
-/// Estimated size of all writes at which a run ends.
+/// The limit on the estimated size of all writes. A run ends when it exceeds this limit.
 const MAX_HISTORY_BYTES: usize = 16 << 20;
 
-/// Number of inputs that may wait for the event loop. Their senders wait when the queue is full.
+/// The capacity of the event loop's input queue. Senders wait while the queue is full.
 const QUEUE_LENGTH: usize = 64;
 
-/// The program under test, and what to check.
+/// The program under test, and the checks to apply to it.
 #[derive(Clone, Debug)]
 pub(super) struct Program {
     pub(super) command: Vec<OsString>,
@@ -45,21 +45,21 @@ pub(super) struct Program {
 #[derive(Debug)]
 pub(super) struct Outcome {
     pub(super) plan: Plan,
-    /// `None` if the run has passed or was stopped.
+    /// The reason for the failure, or `None` if the run passed or was stopped.
     pub(super) verdict: Option<Verdict>,
     pub(super) is_stopped: bool,
     pub(super) duration: Duration,
     pub(super) fired: Vec<Fault>,
     pub(super) timeline: Timeline,
     pub(super) notes: BTreeSet<String>,
-    /// Whether any line matched `--acts`, any lock was acquired, and any key of `--fenced` or `--never-decreases` changed.
+    /// Whether any line of output matched `--acts`.
     pub(super) has_acted: bool,
     pub(super) has_locks: bool,
     pub(super) has_watched_write: bool,
 }
 
 impl Outcome {
-    /// Returns the outcome of a run that has not begun.
+    /// Returns the outcome of a run that never started.
     pub(super) fn empty(plan: &Plan) -> Self {
         Self {
             plan: plan.clone(),
@@ -84,7 +84,8 @@ impl Outcome {
 #[derive(Debug)]
 enum Input {
     Arrival(Box<Arrival>),
-    /// An activity of a copy, and the number of its process.
+    /// A process has printed output or exited. The first two fields are the copy's index and the process's sequence
+    /// number.
     Activity(usize, u32, Activity),
 }
 
@@ -94,7 +95,8 @@ impl From<Arrival> for Input {
     }
 }
 
-/// Carries out a plan. `poll` is called regularly with whether all copies have started, and stops the run by returning true.
+/// Runs a plan. Calls `poll` regularly, and stops the run if `poll` returns true. `poll` receives a flag that says
+/// whether all copies have started.
 pub(super) fn run(program: &Program, plan: &Plan, mut poll: impl FnMut(bool) -> bool) -> Outcome {
     let attempt = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -119,9 +121,9 @@ struct Run<'a> {
     proxy: Proxy,
     sender: mpsc::Sender<Input>,
     inputs: mpsc::Receiver<Input>,
-    /// The port of each copy, and then that of the check.
+    /// The listening address for each copy, followed by the address for the `--check` command.
     addresses: Vec<SocketAddr>,
-    /// The running processes, with their numbers. They are dropped before the folder.
+    /// The running processes and their sequence numbers. This field must be dropped before `folder`.
     processes: BTreeMap<usize, (u32, Process)>,
     started: u32,
     restarts: BTreeMap<usize, Duration>,
@@ -168,7 +170,7 @@ impl<'a> Run<'a> {
             is_stopped = poll(self.parts.judge.facts.all_have_called());
         }
         (0..self.plan.copies).for_each(|copy| self.stop_copy(copy));
-        // A run that has ended early may have left the cluster without a quorum.
+        // Skip the check if the run ended early, because the cluster may have no quorum.
         let is_complete = !is_stopped && self.parts.judge.verdict.is_none() && !self.parts.injector.has_active_faults();
         if let Some(check) = self.program.check.as_ref().filter(|_| is_complete) {
             is_stopped = !self.check(check, poll).await?;
@@ -177,7 +179,7 @@ impl<'a> Run<'a> {
         let skipped = injector.first_unfired().filter(|_| self.plan.fault_limit.is_none() && !is_stopped);
         let unfired = skipped.map(|number| {
             let why = format!(
-                "faults[{number}] of the plan found no trigger or target, and never fired: {}",
+                "faults[{number}] of the plan was never injected, because its trigger or target did not occur: {}",
                 self.plan.faults[number]
             );
             Verdict::Untestable { copy: None, why }
@@ -241,7 +243,8 @@ impl<'a> Run<'a> {
             }
             input = self.inputs.try_recv().ok();
         }
-        // A fault must strike before its trigger goes on, so the commands are executed between the stages.
+        // A fault must take effect before the request that triggered it proceeds, so execute commands between the
+        // stages.
         self.execute()?;
         self.proxy.exchange(&mut self.parts);
         self.execute()?;
@@ -269,7 +272,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Carries out the injector's commands.
+    /// Executes the injector's pending commands.
     fn execute(&mut self) -> io::Result<()> {
         for command in self.parts.injector.take_commands() {
             let Parts { live, judge, .. } = &mut self.parts;
@@ -342,7 +345,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Kills what is left of a copy, and closes its connections.
+    /// Kills a copy's remaining processes and closes its connections.
     fn stop_copy(&mut self, copy: usize) {
         self.processes.remove(&copy);
         self.restarts.remove(&copy);
@@ -350,7 +353,8 @@ impl<'a> Run<'a> {
         self.parts.judge.facts.copies[copy].is_running = false;
     }
 
-    /// Runs the user's check while the cluster goes on. Returns false if the run was stopped meanwhile.
+    /// Runs the `--check` command while the cluster keeps running. Returns false if the run was stopped in the
+    /// meantime.
     async fn check(&mut self, check: &str, poll: &mut impl FnMut(bool) -> bool) -> io::Result<bool> {
         let (port, deadline) = (self.plan.copies, self.parts.live.now() + CHECK_LIMIT);
         let command = check.replace("{addr}", &self.addresses[port].to_string());
@@ -369,12 +373,14 @@ impl<'a> Run<'a> {
             Some(Exit::Status(0)) => return Ok(true),
             // The shell uses these statuses for a command that it cannot find or run.
             Some(exit @ (Exit::Status(126 | 127) | Exit::NotStarted(_))) => {
-                Verdict::Untestable { copy, why: format!("the command of --check could not be run: it {exit}") }
+                Verdict::Untestable { copy, why: format!("the --check command could not be run: it {exit}") }
             }
-            Some(exit) => RuleName::Check.violated(copy, None, format!("the command of --check {exit}")),
+            Some(exit) => RuleName::Check.violated(copy, None, format!("the --check command {exit}")),
             None => {
-                let why =
-                    format!("the command of --check ran for more than {} or wrote too much", seconds(CHECK_LIMIT));
+                let why = format!(
+                    "the --check command ran for more than {} or produced too much output",
+                    seconds(CHECK_LIMIT)
+                );
                 Verdict::Untestable { copy, why }
             }
         };
@@ -383,7 +389,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Replaces the placeholders in a word of the command.
+/// Replaces the placeholders in one argument of the command.
 fn fill_in(word: &OsString, values: &[(&str, OsString)]) -> OsString {
     let (mut rest, mut filled) = (word.as_bytes(), Vec::new());
     while let Some((first, others)) = rest.split_first() {

@@ -1,7 +1,7 @@
-//! Finds the faults that a violation needs.
+//! Shrinks a failing plan to the faults that are needed to reproduce its violation.
 //!
-//! Real time is not deterministic, so each candidate runs several times. All candidates of a round run side by side, and
-//! the first one that fails stops those that are no smaller.
+//! Runs in real time are not deterministic, so each candidate plan runs several times. All candidates of a round run in
+//! parallel. When a candidate fails, all candidates of the same or a larger size are stopped.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -12,30 +12,32 @@ use super::host::interrupt::is_interrupted;
 use super::judge::{RuleName, Verdict};
 use super::run::{Outcome, Program};
 
-/// Number of runs of each candidate.
+/// The number of times that each candidate runs.
 pub(super) const REPEATS: usize = 3;
 
-/// Most rounds of candidates.
+/// The maximum number of shrinking rounds.
 const MAX_ROUNDS: usize = 4;
 
-/// Most faults that are tried alone. The last faults before the violation are the likely causes.
+/// The maximum number of single-fault plans to try. These plans use the last faults before the violation, because those
+/// are the likely causes.
 const MAX_SINGLES: usize = 4;
 
-/// Time by which a run without faults outlasts the failed run.
+/// How much longer a candidate without faults runs than the failed run did.
 const MARGIN: Duration = Duration::from_secs(3);
 
-/// A failure with as few faults as were found.
+/// The smallest failing plan that shrinking found.
 #[derive(Debug)]
 pub(super) struct Shrunk {
     pub(super) plan: Plan,
-    /// A failed run of that plan.
+    /// The outcome of a failed run of `plan`.
     pub(super) outcome: Outcome,
-    /// How many of the plan's [`REPEATS`] runs have failed in the same way, if it was repeated.
+    /// The number of runs of the plan that reproduced the failure, out of [`REPEATS`]. `None` if the plan was not
+    /// repeated.
     pub(super) reproduced: Option<usize>,
 }
 
 impl Shrunk {
-    /// Returns the failure with the faults that have fired.
+    /// Wraps a failure without shrinking it. The plan contains all faults that fired.
     pub(super) fn unchanged(outcome: Outcome) -> Self {
         Self { plan: with_faults(&outcome, outcome.fired.clone()), outcome, reproduced: None }
     }
@@ -47,7 +49,7 @@ fn with_faults(failure: &Outcome, faults: Vec<Fault>) -> Plan {
     Plan { faults, duration, fault_limit: None, ..failure.plan.clone() }
 }
 
-/// Shrinks the plan of a run that has violated `rule`. The result has an untestable outcome if the program cannot be
+/// Shrinks the plan of a run that violated `rule`. The resulting outcome is `Untestable` if the program cannot be
 /// tested even without faults.
 pub(super) fn shrink(program: &Program, failure: Outcome, rule: RuleName, jobs: usize) -> Shrunk {
     let mut best = Shrunk::unchanged(failure);
@@ -73,15 +75,15 @@ pub(super) fn shrink(program: &Program, failure: Outcome, rule: RuleName, jobs: 
     best
 }
 
-/// Runs candidates, which are sorted by size, and returns the smallest one that fails.
+/// Runs the candidate plans, and returns the smallest one that fails. `candidates` must be sorted by size.
 fn smallest_failure(program: &Program, candidates: &[Plan], rule: RuleName, jobs: usize) -> Option<Shrunk> {
     let best: Mutex<Option<(usize, Shrunk)>> = Mutex::new(None);
     let lock = || best.lock().expect("no thread panics while it holds the result");
     let size = |candidate: usize| candidates[candidate].faults.len();
     let is_beaten = |candidate: usize, by: usize| candidate != by && size(candidate) >= size(by);
     let plans = candidates.iter().flat_map(|plan| std::iter::repeat_n(plan.clone(), REPEATS));
-    let is_needless = |number: usize| lock().as_ref().is_some_and(|(found, _)| is_beaten(number / REPEATS, *found));
-    run_all(program, plans, jobs, is_needless, |number, outcome| {
+    let should_skip = |number: usize| lock().as_ref().is_some_and(|(found, _)| is_beaten(number / REPEATS, *found));
+    run_all(program, plans, jobs, should_skip, |number, outcome| {
         let candidate = number / REPEATS;
         let is_untestable =
             size(candidate) == 0 && matches!(outcome.verdict, Some(Verdict::Untestable { copy: Some(_), .. }));

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use lictor_core::id::SessionId;
 
-/// Most bytes of a key or value that a report shows.
+/// The maximum number of bytes of a key or value that a report shows.
 const SHOWN_BYTES: usize = 60;
 
-/// Returns the name of a copy, given its position from 0.
+/// Returns the display name of the copy with the given zero-based index.
 pub(super) fn copy_name(copy: usize) -> String {
     format!("copy {}", copy + 1)
 }
 
-/// Returns the first eight digits of a session ID.
+/// Returns a short name for a session, using the first eight digits of its ID.
 pub(super) fn session_name(session: SessionId) -> String {
     format!("session {:.8}", session.to_string())
 }
@@ -27,14 +27,14 @@ pub(super) fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Quotes the beginning of a key or value.
+/// Quotes a key or value, truncating it if it is long.
 pub(super) fn quote(bytes: &[u8]) -> String {
     let shown = String::from_utf8_lossy(&bytes[..bytes.len().min(SHOWN_BYTES)]);
     format!("{shown:?}{}", if bytes.len() > SHOWN_BYTES { "…" } else { "" })
 }
 
-/// Cuts a text after `limit` characters, and replaces the characters that could control a terminal, reorder the text
-/// around them, or make an XML file invalid.
+/// Truncates text to `limit` characters. Replaces any character that could control a terminal, reorder the surrounding
+/// text, or make an XML file invalid.
 pub(super) fn printable(text: &str, limit: usize) -> String {
     let replace = |character: char| match character {
         '\t' | '\n' => ' ',
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn control_characters_are_replaced_and_long_texts_are_cut() {
+    fn control_characters_are_replaced_and_long_text_is_truncated() {
         assert_eq!(printable("a\u{1b}[2J\u{9b}\u{202e}\tb", 20), "a\u{fffd}[2J\u{fffd}\u{fffd} b");
         assert_eq!(printable("äöü", 2), "äö…");
         assert_eq!(printable("äö", 2), "äö");

@@ -1,4 +1,5 @@
-//! The record of a run, from which the story and the page are made. Its size is limited, whatever the program does.
+//! Records the events of a run for the text and HTML reports. The timeline's size is bounded, regardless of what the
+//! program does.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -7,20 +8,21 @@ use bytes::Bytes;
 
 use super::text::printable;
 
-/// Most entries and spans that a timeline keeps. Older ones are discarded, except for major entries.
+/// The maximum number of entries in a timeline. At this limit, the oldest entries are discarded. Entries of major
+/// topics are always kept (see `Topic::is_major`).
 const MAX_ENTRIES: usize = 20_000;
 const MAX_SPANS: usize = 4_000;
 
-/// Most minor entries of one topic that are kept for a copy in each second.
+/// The rate limit for entries of minor topics, in entries per second. It applies separately to each copy and topic.
 const ENTRIES_PER_SECOND: usize = 20;
 
-/// Most characters of an entry.
+/// The maximum length of an entry's text, in characters.
 const MAX_CHARACTERS: usize = 300;
 
-/// Number of output lines that are kept for each copy regardless of their rate.
+/// The number of recent output lines that are kept for each copy, regardless of the rate limit.
 const TAIL_LINES: usize = 12;
 
-/// The subject of an entry.
+/// The category of a timeline entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Topic {
     /// A fault begins or ends.
@@ -33,7 +35,7 @@ pub(super) enum Topic {
     Acts,
     /// Any other line of output.
     Output,
-    /// A committed change of a key.
+    /// A committed change to a key.
     Write,
     /// A request that failed, or whose response was changed by a fault.
     Trouble,
@@ -61,16 +63,16 @@ impl Topic {
     }
 }
 
-/// An event of a run.
+/// An event in a run's timeline.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) at: Duration,
-    /// The copy, or `None` for an event of the cluster or of all copies.
+    /// The copy that the event concerns, or `None` if it concerns the cluster or all copies.
     pub(super) copy: Option<usize>,
     pub(super) topic: Topic,
     pub(super) key: Option<Bytes>,
     pub(super) text: String,
-    /// Number of similar events that followed within the same second and were not recorded.
+    /// The number of similar events that were dropped. These events followed this entry within the same second.
     pub(super) omitted: usize,
 }
 
@@ -78,11 +80,11 @@ pub(super) struct Entry {
 #[derive(Clone, Debug)]
 pub(super) struct Span {
     pub(super) copy: Option<usize>,
-    /// [`Topic::Lock`] or [`Topic::Fault`].
+    /// The kind of span, either [`Topic::Lock`] or [`Topic::Fault`].
     pub(super) topic: Topic,
     pub(super) label: String,
     pub(super) from: Duration,
-    /// The end, or `None` if the span lasted until the end of the run.
+    /// The end time, or `None` if the span lasted until the end of the run.
     pub(super) to: Option<Duration>,
 }
 
@@ -90,9 +92,9 @@ pub(super) struct Span {
 pub(super) struct Timeline {
     pub(super) entries: Vec<Entry>,
     pub(super) spans: VecDeque<Span>,
-    /// The last lines of each copy's latest process.
+    /// The last output lines of each copy's latest process.
     pub(super) tails: BTreeMap<usize, VecDeque<String>>,
-    /// The current second, and the number of entries in it.
+    /// For each copy and topic, the current second and the number of entries in that second.
     rates: BTreeMap<(Option<usize>, Topic), (u64, usize)>,
 }
 
@@ -112,12 +114,12 @@ impl Timeline {
             let cutoff = self.entries[MAX_ENTRIES / 4].at;
             self.entries.retain(|entry| entry.at > cutoff || entry.topic.is_major());
         }
-        // A copy of the key does not keep the buffer of its request alive.
+        // Copy the key, so that the entry does not keep the request's whole buffer alive.
         let key = key.map(|key| Bytes::copy_from_slice(key));
         self.entries.push(Entry { at, copy, topic, key, text: printable(text, MAX_CHARACTERS), omitted: 0 });
     }
 
-    /// Counts events that are not recorded.
+    /// Counts `count` dropped events. The count is added to the last entry with the same copy and topic.
     pub(super) fn omit(&mut self, copy: Option<usize>, topic: Topic, count: usize) {
         if let Some(last) = self.entries.iter_mut().rfind(|entry| (entry.copy, entry.topic) == (copy, topic)) {
             last.omitted += count;
@@ -133,8 +135,8 @@ impl Timeline {
     }
 
     pub(super) fn end_span(&mut self, to: Duration, copy: Option<usize>, label: &str) {
-        let is_meant = |span: &&mut Span| span.to.is_none() && span.copy == copy && span.label == label;
-        if let Some(span) = self.spans.iter_mut().rfind(is_meant) {
+        let is_match = |span: &&mut Span| span.to.is_none() && span.copy == copy && span.label == label;
+        if let Some(span) = self.spans.iter_mut().rfind(is_match) {
             span.to = Some(to);
         }
     }
@@ -145,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flood_is_counted_but_not_kept() {
+    fn excess_output_is_counted_but_not_kept() {
         let mut timeline = Timeline::default();
         timeline.add(Duration::ZERO, None, Topic::Fault, None, "a fault");
         for line in 0..100_000 {

@@ -1,8 +1,9 @@
 //! Sends the calls of workloads through the HTTP translation of [`lictor_api`].
 //!
-//! A [`Client`] encodes the call that a workload intends as an HTTP request, and the agent serves whatever the translation makes of
-//! that request. Checkers see the intended call, so they report a parser that changes its meaning. The client then compares the
-//! HTTP response with the agent's reply. The encoder and the expected responses share no code with `lictor_api`.
+//! A [`Client`] encodes a workload's call as an HTTP request. The translation turns the request back into a call, which
+//! the agent serves. Checkers see the original call, so they detect a parser that changes the call's meaning. The
+//! client then compares the HTTP response with the agent's reply. The encoder and the expected responses share no code
+//! with `lictor_api`.
 
 mod request;
 mod response;
@@ -22,17 +23,17 @@ use crate::{require, violation};
 pub(crate) use request::Draft;
 pub(crate) use response::{body_of, header};
 
-/// Translates a request as the agent with this configuration would.
+/// Translates an HTTP request into a call. `config` is the configuration of the receiving agent.
 pub(crate) fn translate(config: &Config, request: http::Request<Bytes>) -> Translation {
     let mut options = Options::new(&config.datacenter);
     options.acl_datacenter.clone_from(&config.acl.datacenter);
     Api::new(options).translate(request, Peer::local())
 }
 
-/// A translated request that waits for the agent's reply.
+/// A translated HTTP request that is waiting for the agent's reply.
 #[derive(Debug)]
 pub(crate) struct Exchange {
-    /// Method and URL, for messages.
+    /// The method and URL, for use in messages.
     pub(crate) line: String,
     /// Whether the request has `?raw`.
     is_raw: bool,
@@ -40,7 +41,7 @@ pub(crate) struct Exchange {
 }
 
 impl Exchange {
-    /// Translates a request as the agent with this configuration would.
+    /// Translates an HTTP request into a call. `config` is the configuration of the receiving agent.
     ///
     /// # Errors
     /// Fails if the translation rejects the request. Workloads send only valid requests.
@@ -56,12 +57,12 @@ impl Exchange {
         }
     }
 
-    /// Returns the call that the translation has produced.
+    /// Returns the call that the translation produced.
     pub(crate) fn call(&self) -> Call {
         self.question.call.clone()
     }
 
-    /// Returns the HTTP response to a reply, after checking that it says the same.
+    /// Converts a reply to an HTTP response, and checks that the response matches the reply.
     pub(crate) fn respond(self, intent: &Call, reply: &Reply) -> Result<http::Response<Bytes>, String> {
         let response = self.question.respond(reply.clone());
         response::check(&intent.request, self.is_raw, reply, &response)
@@ -69,7 +70,8 @@ impl Exchange {
         Ok(response)
     }
 
-    /// Checks the parts of a call whose loss the checkers would rarely notice. For example, a linearizable read also satisfies `?stale`.
+    /// Checks that the translation preserved the call's options. The checkers would rarely notice a lost option. For
+    /// example, a linearizable read also satisfies `?stale`.
     fn check_options(&self, intent: &Call, datacenter: &str) -> CheckOutcome {
         let options = |call: &Call| {
             let token = call.token.clone().filter(|token| !token.is_empty());
@@ -80,25 +82,27 @@ impl Exchange {
             intended == parsed,
             "http/options-kept",
             [],
-            "`{}` was parsed as {parsed:?}, expected {intended:?}",
+            "the request `{}` was parsed as {parsed:?}, expected {intended:?}",
             self.line
         );
         Ok(())
     }
 }
 
-/// The HTTP client of a workload. The seed decides which of the workload's clients use it.
+/// The HTTP client of a workload. The seed decides which of the workload's simulated clients send their calls through
+/// HTTP.
 #[derive(Debug, Default)]
 pub(crate) struct Client {
-    /// For each client that uses HTTP, the random numbers that choose among equivalent encodings.
+    /// A random number generator for each client that uses HTTP. The generator chooses among equivalent encodings.
     styles: Vec<Option<Rng>>,
     open: BTreeMap<CallId, Exchange>,
-    /// Number of responses that were checked.
+    /// The number of responses that were checked.
     pub(crate) responses: u64,
 }
 
 impl Client {
-    /// Selects about half of `clients`. It uses random numbers of its own, so the clients' requests do not depend on the choice.
+    /// Creates the HTTP client, and selects about half of the workload's `clients` to use it. The selection uses a
+    /// separate random stream, so it does not affect which requests the clients send.
     pub(crate) fn new(world: &World, clients: usize) -> Self {
         let style = |client| {
             let mut rng = world.rng("http", client);
@@ -107,7 +111,8 @@ impl Client {
         Self { styles: (0..clients).map(style).collect(), ..Self::default() }
     }
 
-    /// Sends a call like [`World::ask`]. It goes through HTTP if `client` is selected and the encoder covers the request.
+    /// Sends a call like [`World::ask`]. The call goes through HTTP if `client` was selected and the encoder supports
+    /// the request.
     pub(crate) fn ask(
         &mut self,
         world: &mut World,
@@ -130,7 +135,7 @@ impl Client {
         Ok(id)
     }
 
-    /// Checks the HTTP response to a call that has ended, if the call went through HTTP.
+    /// Checks the HTTP response to a completed call, if the call went through HTTP.
     pub(crate) fn check(&mut self, id: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
         if let (Some(exchange), Answer::Reply(reply)) = (self.open.remove(&id), answer) {
             exchange.respond(&call.call, reply)?;

@@ -28,7 +28,7 @@ impl Draft {
         Self { method, path, params: Vec::new(), headers: Vec::new(), body: Bytes::new() }
     }
 
-    /// Adds a parameter without a value if `is_set`.
+    /// Adds a parameter without a value if `is_set` is true.
     pub(crate) fn flag(mut self, name: &'static str, is_set: bool) -> Self {
         self.params.extend(is_set.then_some((name, None)));
         self
@@ -53,7 +53,7 @@ impl Draft {
             .params("wait", read.wait.map(|wait| format!("{}ms", wait.as_millis())))
     }
 
-    /// Adds a token in one of the three places where the API accepts it.
+    /// Adds a token to the request. The API accepts a token in three places, and `rng` picks one.
     pub(crate) fn token(self, rng: &mut Rng, token: Option<&str>) -> Self {
         match (token, rng.below(3)) {
             (None, _) => self,
@@ -119,8 +119,8 @@ fn escape(bytes: &[u8]) -> String {
     text
 }
 
-/// Encodes a call to an agent in `datacenter`. `rng` chooses among equivalent forms. Returns `None` for requests that have no route,
-/// or that the encoder does not cover.
+/// Encodes a call to an agent in `datacenter`. `rng` chooses among equivalent encodings. Returns `None` if the request
+/// has no route or the encoder does not support it.
 pub(super) fn encode(rng: &mut Rng, call: &Call, datacenter: &str) -> Option<Draft> {
     let mut draft = match &call.request {
         Request::Kv(request) => kv(rng, request),
@@ -299,7 +299,7 @@ fn operation(op: &Op) -> Option<Value> {
     }
 }
 
-// Requests and responses have the following fields in common.
+// The following functions encode the fields that requests and responses share.
 
 pub(super) fn node(node: &Node) -> Value {
     json!({ "ID": node.id, "Node": node.name, "Address": node.address, "Meta": node.meta })

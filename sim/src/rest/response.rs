@@ -19,7 +19,7 @@ type HttpResponse = http::Response<Bytes>;
 /// The expected body of a response.
 enum Body {
     Bytes(Bytes),
-    /// JSON that has at least these fields.
+    /// A JSON value that has at least the given fields.
     Json(Value),
 }
 
@@ -30,10 +30,11 @@ pub(crate) fn header<'r>(response: &'r HttpResponse, name: &str) -> Option<&'r s
 
 /// Parses the body of a response.
 pub(crate) fn body_of(response: &HttpResponse) -> Result<Value, String> {
-    serde_json::from_slice(response.body()).map_err(|why| violation!("http/body", [], "the body is not JSON: {why}"))
+    serde_json::from_slice(response.body())
+        .map_err(|why| violation!("http/body", [], "the response body is not JSON: {why}"))
 }
 
-/// Checks that `found` is the documented form of `reply`.
+/// Checks that `found` is the documented HTTP response for `reply`.
 pub(super) fn check(request: &Request, is_raw: bool, reply: &Reply, found: &HttpResponse) -> CheckOutcome {
     let status = found.status().as_u16();
     let mut response = match reply {
@@ -76,7 +77,8 @@ pub(super) fn check(request: &Request, is_raw: bool, reply: &Reply, found: &Http
     check_body(&body, found)
 }
 
-/// Returns whether a status fits an error. Clients act on 403 and 404, and treat the other errors alike.
+/// Returns whether an HTTP status is acceptable for an error. Clients distinguish 403 and 404, and treat all other
+/// errors alike.
 const fn is_status_of(error: &Error, status: u16) -> bool {
     match error {
         Error::PermissionDenied | Error::Lacks { .. } | Error::UnknownToken | Error::RootToken => status == 403,
@@ -111,7 +113,7 @@ fn check_body(expected: &Body, response: &HttpResponse) -> CheckOutcome {
     Ok(())
 }
 
-/// Returns whether `found` equals `expected`, apart from additional fields in objects.
+/// Returns whether `found` equals `expected`. Objects in `found` may have additional fields.
 fn contains(found: &Value, expected: &Value) -> bool {
     match (found, expected) {
         (Value::Object(found), Value::Object(expected)) => {

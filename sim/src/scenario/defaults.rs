@@ -1,4 +1,4 @@
-//! The defaults of a hand-written plan: the workloads of a scenario on a cluster in which nothing goes wrong.
+//! The defaults of a hand-written plan. The default plan runs a scenario's workloads on a cluster without faults.
 
 use serde_json::json;
 
@@ -9,21 +9,21 @@ use crate::plan::{
 };
 use crate::workload::{Cluster, KINDS, access, login, recipes, wan_keys};
 
-/// The settings of a hand-written plan that other defaults depend on.
+/// The settings of a hand-written plan that determine the defaults of its other settings.
 #[derive(Clone, Debug)]
 pub(crate) struct Outline {
     pub(crate) seed: u64,
     pub(crate) scenario: ScenarioName,
     pub(crate) datacenters: usize,
-    /// Number of servers in each datacenter.
+    /// The number of servers in each datacenter.
     pub(crate) servers: usize,
-    /// Number of client agents in each datacenter.
+    /// The number of client agents in each datacenter.
     pub(crate) client_agents: usize,
-    /// Number of key-value clients in each datacenter.
+    /// The number of key-value clients in each datacenter.
     pub(crate) clients: usize,
     pub(crate) raft_multiplier: u32,
     pub(crate) fault_ms: u64,
-    /// Keys of the workloads that the plan configures, whether or not its scenario has them.
+    /// The keys of the workloads that the plan configures, whether or not its scenario includes them.
     pub(crate) workloads: Vec<&'static str>,
 }
 
@@ -44,14 +44,14 @@ impl Outline {
         }
     }
 
-    /// Returns the numbers of datacenters that the scenario's workloads support, in ascending order.
+    /// Returns the datacenter counts that the scenario's workloads support, in ascending order.
     pub(crate) fn supported_datacenters(&self) -> Vec<usize> {
         let mut counts: Vec<usize> = self.scenario.scenario().datacenters.iter().map(|count| *count as usize).collect();
         counts.dedup();
         counts
     }
 
-    /// Returns the plan, which has no faults.
+    /// Builds the default plan, which has no faults.
     pub(crate) fn plan(&self) -> Plan {
         let mut plan = self.datacenter(0, self.seed);
         if self.datacenters > 1 {
@@ -65,7 +65,8 @@ impl Outline {
         plan
     }
 
-    /// Returns the key-value client with this number. The clients are spread over the hosts.
+    /// Returns the default plan for the key-value client with the given number. The clients are spread evenly over the
+    /// hosts.
     pub(crate) fn client(&self, number: usize) -> ClientPlan {
         ClientPlan {
             host: number % (self.servers + self.client_agents),
@@ -115,7 +116,7 @@ impl Outline {
                 .map(|kind| (kind.key.to_owned(), (kind.draw)(rng, cluster)))
                 .collect(),
             snapshots: (scenario.small_in == Some(1)).then(|| draw_snapshots(rng, scenario.piece_bytes)),
-            // An operator stands in for the agents' discovery of each other.
+            // With the `operator` workload, the operator adds the servers and gossip is not used.
             pool: (!has("operator")).then(|| PoolPlan {
                 expects: false,
                 retry_ms: 1_000,
@@ -138,7 +139,7 @@ impl Outline {
             wan: None,
         };
         if let Some(guests) = plan.workloads.get_mut(GUESTS) {
-            // Outside of their scenario, the guests are the programs of a `Test`.
+            // In a scenario without guests, a `Test` supplies the guest programs.
             if !scenario.workloads.contains(&GUESTS) {
                 guests["clients"] = json!([]);
             }

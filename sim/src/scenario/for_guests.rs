@@ -1,4 +1,4 @@
-//! Draws the cluster and the cluster faults for a test of guest programs.
+//! Generates a cluster and its faults for testing guest programs.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,11 @@ use crate::kernel::rng::{Stream, stream};
 use crate::plan::{HostPlan, Plan};
 use crate::workload::access;
 
-/// The default of `performance.raft_multiplier`. It also has the fewest heartbeats, which keeps runs short.
+/// The default value of `performance.raft_multiplier`. This value also causes the fewest heartbeats, which keeps runs
+/// short.
 const RAFT_MULTIPLIER: u32 = 5;
 
-/// Longest pause or partition of an agent, in milliseconds.
+/// The maximum duration of a pause or partition of an agent, in milliseconds.
 const LONG_MS: u64 = 45_000;
 
 /// The parameters that a test chooses.
@@ -25,7 +26,7 @@ pub(crate) struct Shape {
 }
 
 impl Shape {
-    /// Returns a plan with this shape and no workloads.
+    /// Generates a plan with these parameters and no workloads.
     pub(crate) fn draw(self, seed: u64) -> Plan {
         let rng = &mut stream(seed, Stream::Plan);
         let agents = self.servers + self.client_agents;
@@ -51,7 +52,8 @@ impl Shape {
             pool: Some(draw_pool(rng, false, 0)),
             limits: None,
             rare_choices: false,
-            // Every election extends all sessions, so bugs around lost locks need runs with a quiet cluster too.
+            // Every election extends all sessions, so bugs in the handling of lost locks may show only in a fault-free
+            // cluster.
             faults: if rng.one_in(4) { Vec::new() } else { fault::draw(rng, frame) },
             datacenter: None,
             wan: None,

@@ -5,7 +5,7 @@ use super::{ClientAgents, Scenario};
 const QUICK: &[u32] = &[1, 1, 1, 2, 3, 5];
 
 /// All scenarios.
-pub const SCENARIOS: [Scenario; 29] = [
+pub const SCENARIOS: [Scenario; 33] = [
     Scenario {
         name: "kv",
         about: "key-value clients on a fixed set of servers, with host, network and disk faults",
@@ -351,7 +351,8 @@ pub const SCENARIOS: [Scenario; 29] = [
     },
     Scenario {
         name: "wan-versions",
-        about: "two datacenters with different protocol versions; with ACLs, they replicate tokens by listing them all",
+        about: "two datacenters with different protocol versions; with ACLs, token replication falls back to listing all \
+             tokens",
         servers: &[1, 1, 2, 3],
         datacenters: &[2],
         client_agents: ClientAgents::Few,
@@ -382,7 +383,8 @@ pub const SCENARIOS: [Scenario; 29] = [
     },
     Scenario {
         name: "checks",
-        about: "health checks of every kind with drawn results, registered through the API and through reloaded files",
+        about: "health checks of every kind with random results, registered through the API and through reloaded \
+             configuration files",
         servers: &[1, 1, 2, 3, 3],
         datacenters: &[1],
         client_agents: ClientAgents::Many,
@@ -393,11 +395,12 @@ pub const SCENARIOS: [Scenario; 29] = [
         long_ms: None,
         small_in: Some(3),
         piece_bytes: 8 << 10,
-        workloads: &["checks"],
+        workloads: &["checks", "causes"],
     },
     Scenario {
         name: "history",
-        about: "clients that read earlier versions of keys, roll back and purge, with small bounds and restored archives",
+        about: "clients that read earlier versions of keys, roll keys back and purge their history, with small retention \
+             limits and snapshot restores",
         servers: &[1, 2, 3, 3, 3, 5],
         datacenters: &[1],
         client_agents: ClientAgents::Few,
@@ -412,8 +415,8 @@ pub const SCENARIOS: [Scenario; 29] = [
     },
     Scenario {
         name: "text",
-        about: "users who send regular expressions, filters, ACL rules, durations and definitions in every spelling, \
-                valid or not",
+        about: "users who send valid and invalid regular expressions, filters, ACL rules, durations, and service and \
+             check definitions, in every supported syntax",
         servers: &[1, 1, 2, 3, 3],
         datacenters: &[1],
         client_agents: ClientAgents::Few,
@@ -440,6 +443,67 @@ pub const SCENARIOS: [Scenario; 29] = [
         small_in: Some(2),
         piece_bytes: 2_000,
         workloads: &["expiry"],
+    },
+    Scenario {
+        name: "backups",
+        about: "servers that save snapshots on a schedule and agents that keep an audit log, both on failing disks",
+        // Only a sole server can run the time-lapse test of the schedule.
+        servers: &[1, 1, 1, 2, 3, 3, 3, 5],
+        datacenters: &[1],
+        client_agents: ClientAgents::Few,
+        multipliers: &[1, 2, 3, 5],
+        clients: (0, 1),
+        deletes_trees: false,
+        fault_ms: (10_000, 30_000),
+        long_ms: None,
+        small_in: Some(3),
+        piece_bytes: 2_000,
+        workloads: &["backups", "audit"],
+    },
+    Scenario {
+        name: "limits",
+        about: "requests at the limits of size, rate and capacity, with exact timeouts, caches and statistics",
+        servers: &[1, 2, 3, 3, 3, 5],
+        datacenters: &[1],
+        client_agents: ClientAgents::Few,
+        multipliers: QUICK,
+        clients: (1, 3),
+        deletes_trees: false,
+        fault_ms: (5_000, 15_000),
+        long_ms: None,
+        small_in: Some(3),
+        piece_bytes: 2_000,
+        workloads: &["limit_drills"],
+    },
+    Scenario {
+        name: "startup",
+        about: "discovery, joining, bootstrapping, the gossip protocol and certificates, compared with models",
+        servers: &[1, 2, 3, 3, 3, 5],
+        datacenters: &[1],
+        client_agents: ClientAgents::Few,
+        multipliers: QUICK,
+        clients: (0, 1),
+        deletes_trees: false,
+        fault_ms: (10_000, 30_000),
+        long_ms: None,
+        small_in: Some(3),
+        piece_bytes: 2_000,
+        workloads: &["startup", "certificates"],
+    },
+    Scenario {
+        name: "components",
+        about: "raft, the log's files, recovery and message frames are driven directly and compared with models",
+        servers: &[1],
+        datacenters: &[1],
+        client_agents: ClientAgents::None,
+        multipliers: &[1],
+        clients: (1, 1),
+        deletes_trees: false,
+        fault_ms: (4_000, 6_000),
+        long_ms: None,
+        small_in: Some(3),
+        piece_bytes: 2_000,
+        workloads: &["components"],
     },
     Scenario {
         name: "bench",

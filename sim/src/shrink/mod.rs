@@ -1,12 +1,13 @@
-//! Shrinks a plan that fails to a small one that fails in the same way.
+//! Shrinks a failing plan to a small one that fails in the same way.
 //!
-//! This is delta debugging (Zeller and Hildebrandt) on the plan. Each *pass* proposes smaller plans, the boldest first: without half of
-//! the faults, without one client, with a shorter partition. The first one that still fails replaces the plan, and the passes go round
-//! until none finds any. A run is chaotic, so a part may be needed only because the random numbers fall otherwise without it. Therefore
-//! the passes that remove parts try some other seeds in the end.
+//! The algorithm is delta debugging (Zeller and Hildebrandt), applied to the plan. Each *pass* proposes smaller plans,
+//! with the largest reduction first. For example, it drops half of the faults, removes a client or shortens a
+//! partition. The first proposal that still fails replaces the plan, and the passes repeat until none makes progress.
+//! Runs are chaotic, so a part of a plan may seem necessary only because removing it changes the random choices. The
+//! passes that remove parts therefore finish by trying a few other seeds.
 //!
-//! Proposals run in parallel, but the first in their order wins, not the quickest. So the result does not depend on the number of jobs,
-//! unless time runs out.
+//! Proposals run in parallel, but the first failing one in proposal order wins, not the first to finish. The result
+//! therefore does not depend on the number of jobs, unless the time limit is reached.
 
 mod passes;
 
@@ -24,39 +25,39 @@ use crate::plan::Plan;
 use crate::run::{Failure, Simulation};
 use passes::{PASSES, Pass};
 
-/// Number of other seeds with which a part is taken away before it counts as needed.
+/// The number of other seeds to try before concluding that a part of the plan is necessary.
 const OTHER_SEEDS: u64 = 3;
 
-/// Time by which a smaller plan may fail later, in addition to a quarter. A run that has not failed by then is ended, so that those
-/// which pass cost no more than those which fail.
+/// The constant part of a smaller plan's time limit. The limit is this duration plus 125% of the time that the original
+/// plan took to fail. A run is stopped at the limit, so that passing runs cost no more than failing ones.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// Options of shrinking.
+/// The options for shrinking.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Number of parallel runs.
+    /// The number of parallel runs.
     pub jobs: usize,
-    /// Real time after which the smallest plan so far is the result.
+    /// The time limit, in real time. When it expires, shrinking returns the smallest plan found so far.
     pub time_limit: Option<Duration>,
 }
 
-/// The smallest plan so far.
+/// The smallest failing plan found so far.
 #[derive(Clone, Debug)]
 pub struct Shrunk {
-    /// The plan.
+    /// The shrunk plan.
     pub plan: Plan,
-    /// Its failure.
+    /// The failure that the shrunk plan produces.
     pub failure: Failure,
-    /// Number of runs up to here, without those that were begun in advance and not needed.
+    /// The number of runs so far, excluding speculative runs whose results were not needed.
     pub runs: usize,
-    /// Whether all passes have come to their end.
+    /// Whether all passes finished within the time limit.
     pub is_complete: bool,
 }
 
-/// Shrinks a plan. Returns `None` if it does not fail.
+/// Shrinks a failing plan. Returns `None` if the plan does not fail.
 ///
-/// `simulate` prepares the run of a plan: [`Simulation::new`], or a function that adds workloads and checkers. `on_progress` is called
-/// after each run with what is being tried, such as `faults`.
+/// `simulate` prepares a plan's run. Pass [`Simulation::new`], or a function that also adds workloads and checkers.
+/// `on_progress` is called after each run with the name of the current pass, such as `faults`.
 ///
 /// ```no_run
 /// use lictor_sim::shrink::{Options, shrink};
@@ -85,12 +86,13 @@ pub fn shrink(
     Some(search.best)
 }
 
-/// Returns whether the same checker has found both failures, and both break the same [rule](crate::Violation::rule).
+/// Returns whether the same checker found both failures, and both violate the same [rule](crate::Violation::rule).
 ///
-/// The checker alone is not enough, because a checker has many rules. A smaller plan that breaks another rule may be one that no
-/// cluster could survive.
+/// Comparing only the checker is not enough, because a checker has many rules. A smaller plan that violates a different
+/// rule may simply contain faults that no cluster could survive.
 ///
-/// An outside checker that returns plain strings names no rule. Its failures are alike if their texts begin with the same words.
+/// An external checker that returns plain strings names no rule. Its failures are alike if their messages begin with
+/// the same words.
 #[must_use]
 pub fn is_alike(one: &Failure, other: &Failure) -> bool {
     let (first, second) = (one.violation(), other.violation());
@@ -99,19 +101,19 @@ pub fn is_alike(one: &Failure, other: &Failure) -> bool {
     one.found_by == other.found_by && first.is_alike(&second) && (has_rule || has_same_words())
 }
 
-/// Returns the first ten words of a text, without numbers, quotations and lists.
+/// Returns the first ten words of a message, excluding numbers, quoted text and lists.
 fn leading_words(text: &str) -> impl Iterator<Item = &str> {
     let sentence = text.split(['\n', '"', '{', '[', '(']).next().unwrap_or_default();
     let words = sentence.split(' ').map(|word| word.trim_end_matches([',', ':', ';']));
     words.filter(|word| !word.is_empty() && word.chars().all(|c| c.is_alphabetic() || c == '-')).take(10)
 }
 
-/// The time limit is reached.
+/// The error that is returned when shrinking reaches its time limit.
 struct OutOfTime;
 
 struct Search<'a> {
     best: Shrunk,
-    /// Plans that do not fail in the same way, as JSON.
+    /// The plans that were already tried without reproducing the failure, stored as JSON.
     tried: BTreeSet<String>,
     jobs: usize,
     deadline: Option<std::time::Instant>,
@@ -120,17 +122,19 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Applies the passes until none makes progress. Later stages cost more runs for less, so each waits until those before are done.
+    /// Applies the passes in stages until no pass makes progress. Later stages need more runs for less gain, so a stage
+    /// runs only when the earlier stages make no progress.
     fn run(&mut self) -> Result<(), OutOfTime> {
         while self.round(true, 0)? || self.round(false, 0)? || self.round(true, OTHER_SEEDS)? {}
         Ok(())
     }
 
-    /// Applies the passes that remove parts, or the others. Returns whether the plan has become smaller.
+    /// Applies the passes whose `removes_parts` flag equals the argument. Returns whether the plan became smaller.
     fn round(&mut self, removes_parts: bool, other_seeds: u64) -> Result<bool, OutOfTime> {
         let mut has_shrunk = false;
         for pass in PASSES.iter().filter(|pass| pass.removes_parts == removes_parts) {
-            // After a success, the proposals are others. Those before its place were much like the ones that have just failed.
+            // A success changes the list of proposals. Resume at the same position, because the earlier proposals
+            // resemble those that were just rejected.
             let mut place = 0;
             while let Some(found) = self.first_failing(pass, other_seeds, place)? {
                 (place, has_shrunk) = (found, true);
@@ -139,7 +143,8 @@ impl Search<'_> {
         Ok(has_shrunk)
     }
 
-    /// Runs the proposals of a pass from a place on, and takes the first that fails in the same way. Returns its place.
+    /// Runs a pass's proposals, starting at position `from`. Adopts the first proposal that reproduces the failure, and
+    /// returns its position.
     fn first_failing(&mut self, pass: &Pass, other_seeds: u64, from: usize) -> Result<Option<usize>, OutOfTime> {
         let mut proposals = Vec::new();
         for (place, plan) in pass.propose(&self.best.plan, self.best.failure.at).into_iter().enumerate().skip(from) {
@@ -160,11 +165,12 @@ impl Search<'_> {
         }))
     }
 
-    /// Runs plans in parallel. Returns the number of the first one that fails in the same way, with its failure.
-    fn race(&mut self, plans: &[&Plan], doing: &'static str) -> Result<Option<(usize, Failure)>, OutOfTime> {
+    /// Runs plans in parallel. Finds the first plan that reproduces the original failure, and returns that plan's index
+    /// and failure.
+    fn race(&mut self, plans: &[&Plan], pass_name: &'static str) -> Result<Option<(usize, Failure)>, OutOfTime> {
         let (wanted, simulate) = (self.best.failure.clone(), self.simulate);
         let horizon = wanted.at + wanted.at.since(Instant::ZERO) / 4 + GRACE;
-        // Plans from `needed` on are of no interest: an earlier one has failed, or time is up.
+        // Plans from index `needed` onward are skipped, because an earlier plan failed or the time limit was reached.
         let (next, needed) = (AtomicUsize::new(0), Arc::new(AtomicUsize::new(plans.len())));
         let (sender, results) = channel();
         thread::scope(|scope| {
@@ -191,7 +197,7 @@ impl Search<'_> {
                     Ok(found) => {
                         first = first.into_iter().chain(found).min_by_key(|(number, _)| *number);
                         self.best.runs += 1;
-                        (self.on_progress)(&self.best, doing);
+                        (self.on_progress)(&self.best, pass_name);
                     }
                     Err(RecvTimeoutError::Disconnected) => return Ok(first),
                     Err(RecvTimeoutError::Timeout) => {
@@ -208,7 +214,7 @@ fn key(plan: &Plan) -> String {
     serde_json::to_string(plan).expect("a plan should serialize to JSON")
 }
 
-/// Ends a run whose outcome is of no interest any more.
+/// A checker that stops a run once its outcome is no longer needed.
 #[derive(Debug)]
 struct Stop {
     horizon: Instant,
@@ -236,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_are_alike_by_rule_whatever_their_text() {
+    fn failures_are_alike_by_rule_regardless_of_text() {
         let votes = failure("Record", Violation::new("votes", "n2 voted twice").about([Subject::Host(1)]));
         assert!(is_alike(&votes, &failure("Record", Violation::new("votes", "two ballots of n4"))));
         assert!(!is_alike(&votes, &failure("Record", Violation::new("leaders", "n2 voted twice"))));

@@ -1,6 +1,7 @@
-//! Smaller plans. Each proposal has less of something and more of nothing, so shrinking comes to an end.
+//! The passes that propose smaller plans. Each proposal reduces something and increases nothing, so shrinking
+//! terminates.
 //!
-//! The time after the faults stays as it is: it is what a cluster is granted to recover.
+//! No pass shortens the period after the faults, because the cluster needs that time to recover.
 
 use std::ops::Range;
 
@@ -14,41 +15,44 @@ use crate::workload::access;
 
 /// A way to make plans smaller.
 pub(super) struct Pass {
-    /// What it makes smaller.
+    /// The part of the plan that the pass shrinks.
     pub(super) name: &'static str,
-    /// Whether it takes away what a reader would have to think about. The others only make that plainer.
+    /// Whether the pass removes parts of the plan. The other passes only simplify the remaining parts.
     pub(super) removes_parts: bool,
-    /// Returns smaller plans of one datacenter, the boldest first, for a failure at this millisecond.
+    /// Returns smaller plans for one datacenter, with the largest reduction first. The second argument is the time of
+    /// the failure, in milliseconds.
     propose: fn(&Plan, u64) -> Vec<Plan>,
 }
 
-/// All passes. Those that make the runs of the others quicker come first.
+/// All passes. The passes that speed up later runs come first.
 pub(super) const PASSES: [Pass; 9] = [
     Pass { name: "the run length", removes_parts: true, propose: end_sooner },
     Pass { name: "faults", removes_parts: true, propose: fewer_faults },
     Pass { name: "clients", removes_parts: true, propose: fewer_clients },
     Pass { name: "workloads", removes_parts: true, propose: fewer_workloads },
     Pass { name: "hosts", removes_parts: true, propose: fewer_hosts },
-    Pass { name: "links", removes_parts: false, propose: plainer_links },
+    Pass { name: "links", removes_parts: false, propose: simpler_links },
     Pass { name: "keys", removes_parts: false, propose: fewer_keys },
-    Pass { name: "settings", removes_parts: false, propose: plainer_settings },
+    Pass { name: "settings", removes_parts: false, propose: simpler_settings },
     Pass { name: "durations", removes_parts: false, propose: shorter_durations },
 ];
 
-/// Fields of faults that are durations in milliseconds.
+/// The fault fields that hold durations in milliseconds.
 const DURATIONS: [&str; 3] = ["ms", "down_ms", "wipe_ms"];
 
-/// Fields of workloads that are numbers of clients.
-const CROWDS: [&str; 4] = ["users", "operators", "managers", "bearers"];
+/// The workload fields that hold a count of clients.
+const CLIENT_COUNTS: [&str; 4] = ["users", "operators", "managers", "bearers"];
 
-/// Fields of faults and workloads that are numbers of hosts, alone or in a list.
+/// The fault and workload fields that hold a host number or a list of host numbers.
 const HOSTS: [&str; 5] = ["host", "bridge", "halves", "one_way", "disabled"];
 
-/// Duration in milliseconds up to which a fault, or the time before one, is short enough.
+/// The minimum duration for shrinking, in milliseconds. A fault, or the gap before a fault, is shortened only if it
+/// lasts longer than this.
 const SHORT_MS: u64 = 1_000;
 
 impl Pass {
-    /// Returns valid plans that are smaller in any one datacenter, for a failure at this time.
+    /// Returns the valid plans that this pass proposes. Each proposal shrinks one datacenter of `plan`. `failed_at` is
+    /// the time at which `plan` failed.
     pub(super) fn propose(&self, plan: &Plan, failed_at: Instant) -> Vec<Plan> {
         let propose = |plan: &Plan| {
             let mut plans = (self.propose)(plan, failed_at.as_nanos() / 1_000_000);
@@ -69,7 +73,7 @@ impl Pass {
     }
 }
 
-/// Returns a plan with other random numbers, unless `step` is 0.
+/// Returns a copy of the plan with `step` added to the seed of each datacenter.
 pub(super) fn reseeded(plan: &Plan, step: u64) -> Plan {
     with(plan, |plan| each_datacenter(plan, |plan| plan.seed = plan.seed.wrapping_add(step)))
 }
@@ -85,7 +89,7 @@ fn each_datacenter(plan: &mut Plan, change: impl Fn(&mut Plan)) {
     plan.wan.iter_mut().flat_map(|wan| &mut wan.others).for_each(change);
 }
 
-/// Returns the whole of a range, its halves, their halves, and so on down to single elements.
+/// Returns the whole range, then its halves, then its quarters, and so on down to single elements.
 fn chunks(range: Range<usize>) -> impl Iterator<Item = Range<usize>> {
     let Range { start, end } = range;
     let sizes = std::iter::successors(Some(end - start), |size| (*size > 1).then(|| size.div_ceil(2)));
@@ -94,7 +98,7 @@ fn chunks(range: Range<usize>) -> impl Iterator<Item = Range<usize>> {
         .flat_map(move |size| (start..end).step_by(size).map(move |at| at..end.min(at + size)))
 }
 
-/// Takes away the faults that come after the failure, and the time in which none is left.
+/// Removes the faults that start after the failure, and shortens the fault phase.
 fn end_sooner(plan: &Plan, failed_ms: u64) -> Vec<Plan> {
     let after = |ms: u64| (ms / SHORT_MS + 1) * SHORT_MS;
     let last = plan.faults.iter().map(|fault| fault.at_ms).max().unwrap_or(0);
@@ -132,7 +136,7 @@ fn fewer_clients(plan: &Plan, _: u64) -> Vec<Plan> {
     chunks(0..plan.clients.len()).map(|chunk| with(plan, |plan| drop(plan.clients.drain(chunk)))).collect()
 }
 
-/// Takes away whole workloads, and then some of their clients.
+/// Proposes removing whole workloads, and then some of their clients.
 fn fewer_workloads(plan: &Plan, _: u64) -> Vec<Plan> {
     let keys = plan.workloads.keys().filter(|key| plan.has(key) && *key != access::KEY);
     let mut plans: Vec<Plan> = keys.map(|key| with(plan, |plan| drop(plan.workloads.remove(key)))).collect();
@@ -151,7 +155,7 @@ fn fewer_workloads(plan: &Plan, _: u64) -> Vec<Plan> {
                 set("clients", [&clients[..chunk.start], &clients[chunk.end..]].concat().into());
             }
         }
-        for field in CROWDS {
+        for field in CLIENT_COUNTS {
             if let Some(count @ 2..) = settings[field].as_u64() {
                 [1, count.div_ceil(2), count - 1].into_iter().for_each(|fewer| set(field, fewer.into()));
             }
@@ -160,7 +164,8 @@ fn fewer_workloads(plan: &Plan, _: u64) -> Vec<Plan> {
     plans
 }
 
-/// Takes away client agents, then servers in pairs, which keeps the size of a majority in proportion, and then single ones.
+/// Proposes removing client agents first, then pairs of servers, and then single servers. Removing a pair keeps the
+/// majority in proportion to the cluster size.
 fn fewer_hosts(plan: &Plan, _: u64) -> Vec<Plan> {
     let servers = plan.servers();
     let pairs = (2..=servers).rev().map(|end| end - 2..end);
@@ -172,7 +177,7 @@ fn fewer_hosts(plan: &Plan, _: u64) -> Vec<Plan> {
         .collect()
 }
 
-/// Returns a plan without some hosts. Whatever named one of them names a host that stays.
+/// Returns a plan without the hosts in `gone`. References to a removed host are redirected to a remaining host.
 fn without_hosts(plan: &Plan, gone: &Range<usize>) -> Option<Plan> {
     let mut plan = plan.clone();
     plan.hosts.drain(gone.clone());
@@ -213,20 +218,21 @@ fn renumber_hosts(settings: &mut Value, gone: &Range<usize>, renumber: &dyn Fn(u
     }
 }
 
-/// Returns a fault with other settings, or `None` if it is a program's own, which cannot be read.
+/// Returns a copy of a fault with edited settings. Returns `None` if the fault is user-defined and cannot be
+/// deserialized.
 fn edited(fault: &ScheduledFault, edit: impl FnOnce(&mut Value)) -> Option<ScheduledFault> {
     let mut json = serde_json::to_value(fault).ok()?;
     edit(json["fault"].as_object_mut()?.values_mut().next()?);
     serde_json::from_value(json).ok()
 }
 
-/// Applies all changes at once, and then one at a time.
+/// Proposes all changes together, and then each change separately.
 fn all_or_each(plan: &Plan, changes: &[fn(&mut Plan)]) -> Vec<Plan> {
     let all = with(plan, |plan| changes.iter().for_each(|change| change(plan)));
     std::iter::once(all).chain(changes.iter().map(|change| with(plan, change))).collect()
 }
 
-fn plainer_links(plan: &Plan, _: u64) -> Vec<Plan> {
+fn simpler_links(plan: &Plan, _: u64) -> Vec<Plan> {
     all_or_each(
         plan,
         &[
@@ -240,7 +246,7 @@ fn plainer_links(plan: &Plan, _: u64) -> Vec<Plan> {
     )
 }
 
-/// Has clients use fewer keys, and fewer kinds of operations.
+/// Proposes plans in which clients use fewer keys or fewer kinds of operation.
 fn fewer_keys(plan: &Plan, _: u64) -> Vec<Plan> {
     let keys = (1..plan.keys).map(|keys| with(plan, |plan| plan.keys = keys));
     let kinds: [fn(&mut Mix); 9] = [
@@ -259,7 +265,7 @@ fn fewer_keys(plan: &Plan, _: u64) -> Vec<Plan> {
     keys.chain(mixes).collect()
 }
 
-fn plainer_settings(plan: &Plan, _: u64) -> Vec<Plan> {
+fn simpler_settings(plan: &Plan, _: u64) -> Vec<Plan> {
     all_or_each(
         plan,
         &[
@@ -272,7 +278,7 @@ fn plainer_settings(plan: &Plan, _: u64) -> Vec<Plan> {
     )
 }
 
-/// Halves the time before each fault, and then its durations.
+/// Proposes halving the gap before each fault, and then halving the durations of each fault.
 fn shorter_durations(plan: &Plan, _: u64) -> Vec<Plan> {
     let half = |ms: u64| (ms > SHORT_MS).then(|| ms / 200 * 100);
     let mut plans = Vec::new();
@@ -309,13 +315,13 @@ mod tests {
     use crate::scenario::SCENARIOS;
 
     #[test]
-    fn chunks_go_from_the_whole_to_single_elements() {
+    fn chunks_range_from_whole_to_single_elements() {
         assert_eq!(chunks(1..4).collect::<Vec<_>>(), [1..4, 1..3, 3..4, 1..2, 2..3, 3..4]);
         assert_eq!(chunks(2..2).count(), 0);
     }
 
     #[test]
-    fn hosts_that_stay_keep_their_faults() {
+    fn remaining_hosts_keep_their_faults() {
         let mut plan = Plan::draw(1, "bench");
         let faults = |crashed: usize, side: &[usize]| {
             let crash = json!({ "at_ms": 1, "fault": { "crash": { "target": { "host": crashed } } } });
@@ -329,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn plans_of_all_scenarios_shrink_to_an_end() {
+    fn shrinking_terminates_for_all_scenarios() {
         for scenario in SCENARIOS {
             let (mut plan, mut steps) = (Plan::draw(3, scenario.name), 0);
             let late = Instant::from_millis(10_000_000);

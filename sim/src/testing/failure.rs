@@ -6,13 +6,13 @@ use crate::guest::GuestFault;
 use crate::plan::Plan;
 use crate::violation::Violation;
 
-/// A failed [`Test`](super::Test): the seed, the shrunk plan and the story.
+/// The report of a failed [`Test`](super::Test), with the seed, the shrunk plan and the events that led to the failure.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct TestFailure {
     /// The lowest seed that failed.
     pub seed: u64,
-    /// The smallest plan that was found to fail in the same way. Its own seed may differ.
+    /// The smallest known plan that fails in the same way. The seed of this plan may differ from the `seed` field.
     pub plan: Plan,
     /// The violation in the run of [`plan`](Self::plan).
     pub violation: Violation,

@@ -1,4 +1,4 @@
-//! Tests of programs that use a cluster: many seeds, shrinking and the story, behind one call.
+//! A test harness for programs that use a cluster. One call runs many seeds, shrinks the first failure and explains it.
 
 mod failure;
 mod sim;
@@ -27,25 +27,26 @@ pub use failure::TestFailure;
 use sim::OpenCluster;
 pub use sim::Sim;
 
-/// Environment variable with the only seed to run.
+/// The environment variable that selects a single seed to run.
 const SEED_VARIABLE: &str = "LICTOR_SEED";
 
-/// Environment variable with the path of the only plan to run.
+/// The environment variable that selects a single plan file to run.
 const PLAN_VARIABLE: &str = "LICTOR_PLAN";
 
-/// Most client agents of a test.
+/// The maximum number of client agents in a test.
 const MAX_CLIENT_AGENTS: usize = 64;
 
-/// Longest phase or outage that a test may ask for.
+/// The maximum duration of a phase or outage in a test.
 const MAX_PHASE: Duration = Duration::from_secs(3_600);
 
-/// For each guest that returned an error: the lowest seed in which it did, and its last error in that run.
+/// The errors that guests returned, by guest name. Each entry describes the lowest seed that made the guest return an
+/// error. The entry holds that seed and the guest's last error in that run.
 type LastErrors = Arc<Mutex<BTreeMap<String, (u64, String)>>>;
 
 /// Runs guest programs against a simulated cluster, under the faults of many seeds.
 ///
-/// Each seed draws a [`Plan`] with faults of the agents and [of the guests](GuestFault). Seeds run in parallel, each on a
-/// fresh thread. The plan of the first failing seed is shrunk and explained.
+/// Each seed generates a [`Plan`] with faults that target the agents and [the guests](GuestFault). Seeds run in
+/// parallel, each on a fresh thread. The plan of the first failing seed is shrunk and explained.
 ///
 /// ```
 /// use lictor_client::{Client, Error};
@@ -103,7 +104,7 @@ impl Test {
         }
     }
 
-    /// Adds client agents. The guests then use those instead of the servers.
+    /// Adds client agents. The guests then connect to the client agents instead of the servers.
     ///
     /// # Panics
     /// Panics if `client_agents` is above 64.
@@ -112,7 +113,7 @@ impl Test {
         Self { client_agents, ..self }
     }
 
-    /// Turns on ACLs with the default policy `deny`. A request without a token is sent with the management token.
+    /// Enables ACLs with the default policy `deny`. A request without a token is sent with the management token.
     pub fn access_control(self) -> Self {
         Self { has_access_control: true, ..self }
     }
@@ -147,10 +148,10 @@ impl Test {
         Self { recovery_phase: Some(checked(duration)), ..self }
     }
 
-    /// Sets the length of a long pause, cut or downtime of a guest. The default is 55 seconds.
+    /// Sets the duration of a guest's long pauses, partitions and downtimes. The default is 55 seconds.
     ///
-    /// For a paused guest to lose its lock to another guest, this must exceed twice the session's TTL plus the lock delay,
-    /// and the [fault phase](Self::fault_phase) must be longer still.
+    /// A paused guest loses its lock to another guest only if this duration exceeds twice the session's TTL plus the
+    /// lock delay. The [fault phase](Self::fault_phase) must be even longer.
     ///
     /// # Panics
     /// Panics unless `duration` is from one second to one hour.
@@ -179,14 +180,14 @@ impl Test {
         Self { replay: Some(plan), ..self }
     }
 
-    /// Runs the test, and returns the counts of what the runs exercised.
+    /// Runs the test, and returns statistics about what the runs exercised.
     ///
-    /// The environment variable `LICTOR_SEED` replaces the seeds with one seed, and `LICTOR_PLAN` with the plan in a file.
+    /// Set the environment variable `LICTOR_SEED` to run a single seed, or `LICTOR_PLAN` to run the plan in a file.
     ///
     /// # Panics
-    /// Panics if a run fails. The message has the seed, the shrunk plan, the story and the commands for a replay. The plan
-    /// is saved in the directory `lictor-failures` next to the test executable. Also panics if one of the environment
-    /// variables is invalid.
+    /// Panics if a run fails. The message includes the seed, the shrunk plan, the events that led to the failure, and
+    /// the commands to replay it. The plan is saved in the directory `lictor-failures` next to the test executable.
+    /// Also panics if one of the environment variables is invalid.
     #[track_caller]
     pub fn run(self, setup: impl Fn(&mut Sim) + Sync) -> Stats {
         let test = match self.with_environment() {
@@ -210,8 +211,9 @@ impl Test {
     /// Like [`run`](Self::run), but returns the failure, ignores the environment and writes no file.
     ///
     /// # Errors
-    /// Fails if an invariant or one of the simulator's own checks is violated, or if a guest panics. Also fails if no run
-    /// writes the key of an invariant such as [`Sim::never_decreases`], because the test would prove nothing.
+    /// Fails if an invariant or one of the simulator's own checks is violated, or if a guest panics. Also fails if an
+    /// invariant such as [`Sim::never_decreases`] names a key that no run writes, because the test would then prove
+    /// nothing.
     pub fn try_run(&self, setup: impl Fn(&mut Sim) + Sync) -> Result<Stats, Box<TestFailure>> {
         if let Some(plan) = &self.replay {
             check_plan(plan, &describe(&setup)).map_err(|why| unexplained(plan, "test/valid-plan", why))?;
@@ -240,15 +242,16 @@ impl Test {
         }
         let unwritten = unwritten.lock().map(|keys| keys.first().cloned()).unwrap_or_default();
         let Some(key) = unwritten else { return Ok(summary.stats) };
-        let mut why =
-            format!("no run wrote {key:?}, so its invariant was never checked; is the key spelled correctly?");
+        let mut why = format!(
+            "no run wrote {key:?}, so the invariant on that key was never checked; is the key spelled correctly?"
+        );
         for (name, (seed, error)) in errors.lock().unwrap_or_else(PoisonError::into_inner).iter() {
             let _ = write!(why, "\n    last error of {name} (seed {seed}): {error}");
         }
         Err(unexplained(&self.plan(self.seeds.start, &setup), "test/key-is-written", why))
     }
 
-    /// Returns the plan that this test draws for a seed.
+    /// Returns the plan that this test generates for a seed.
     #[must_use]
     pub fn plan(&self, seed: u64, setup: impl Fn(&mut Sim)) -> Plan {
         let sim = describe(&setup);
@@ -275,7 +278,7 @@ impl Test {
         self.prepare(plan, setup).0
     }
 
-    /// Returns the simulation of `plan`, and a cell that is set if a guest panics in it.
+    /// Returns the simulation of `plan` and a cell. The cell is set if a guest panics during the simulation.
     fn prepare(&self, plan: Plan, setup: impl Fn(&mut Sim)) -> (Simulation, Arc<OnceLock<GuestPanic>>) {
         let Sim { programs, invariants, .. } = describe(&setup);
         let kernel = if self.runtime == RuntimeKind::Executor { Kernel::Plain } else { Kernel::default() };
@@ -293,7 +296,7 @@ impl Test {
         report
     }
 
-    /// Tells the story of `plan`. `original` is the failed run that the plan was derived from.
+    /// Reruns `plan` and builds the failure report. `original` is the failed run that the plan was derived from.
     fn explain(&self, plan: &Plan, original: Report, setup: &impl Fn(&mut Sim)) -> Box<TestFailure> {
         let (seed, first) = (original.seed, original.failure.expect("the original run should have failed"));
         let (simulation, panic) = self.prepare(plan.clone(), setup);
@@ -304,7 +307,7 @@ impl Test {
                 None => (first.violation(), NOT_DETERMINISTIC.to_owned()),
             };
         if let Some(GuestPanic { name, lines }) = panic.get().filter(|_| first.found_by != swarm::FINDER) {
-            // The text starts with "panicked at".
+            // The text starts with "panicked at", so prefix it with the guest's name.
             violation.text = format!("{} {}", name.as_deref().unwrap_or("a guest"), violation.text);
             if !lines.is_empty() {
                 let _ = write!(story, "\nlast events of {}:", name.as_deref().unwrap_or("the guests"));
@@ -378,13 +381,16 @@ fn check_plan(plan: &Plan, sim: &Sim) -> Result<(), String> {
         if let Target::Guest(name) = &fault.target
             && sim.programs.iter().all(|program| program.name != *name)
         {
-            return Err(format!("a fault names the guest `{name}`, but the guests are {:?}", sim.programs));
+            return Err(format!(
+                "a fault names the guest `{name}`, which does not exist: the guest programs are {:?}",
+                sim.programs
+            ));
         }
     }
     Ok(())
 }
 
-/// Returns a failure that has no run to explain.
+/// Returns a failure without any events. Used for failures that do not come from a run.
 fn unexplained(plan: &Plan, rule: &str, why: String) -> Box<TestFailure> {
     let violation = Violation::new(rule, why);
     Box::new(TestFailure { seed: plan.seed, plan: plan.clone(), violation, story: String::new() })

@@ -11,25 +11,26 @@ use crate::guest::{Change, Exit, Guest, Invariant, Program, When};
 use crate::kernel::workload::Workload;
 use crate::kernel::{CheckOutcome, World};
 
-/// Most guests in a run.
+/// The maximum number of guests in a run.
 const MAX_GUESTS: usize = 256;
 
 /// Describes the guests of a run and the invariants that must hold.
 ///
-/// [`Test`](super::Test) calls the setup function with a new `Sim` for every run, so state that the function creates
-/// belongs to one run.
+/// [`Test`](super::Test) calls the setup function with a new `Sim` for every run. Any state that the function creates
+/// therefore belongs to a single run.
 #[derive(Debug, Default)]
 pub struct Sim {
     pub(super) programs: Vec<Program>,
     pub(super) invariants: Vec<Invariant>,
-    /// Keys whose invariants hold trivially unless a guest writes them.
+    /// The keys that a guest must write. Otherwise, the invariants of these keys would hold trivially.
     pub(super) expected_keys: BTreeSet<String>,
     /// Whether an invariant requires progress after the faults.
     pub(super) needs_progress: bool,
 }
 
 impl Sim {
-    /// Adds `copies` guests that run `main` with a client for their agent. They are named `name-1`, `name-2`, and so on.
+    /// Adds `copies` guests, named `name-1`, `name-2`, and so on. Each guest runs `main` with a client that is
+    /// connected to the guest's agent.
     ///
     /// `main` is called again whenever a guest restarts.
     ///
@@ -42,7 +43,8 @@ impl Sim {
         self.guests_with(name, copies, move |guest| main(guest.client()));
     }
 
-    /// Like [`guests`](Self::guests), but passes the whole [`Guest`]: its name, its log, and on madsim its addresses.
+    /// Like [`guests`](Self::guests), but passes a [`Guest`] to `main`. The `Guest` provides the guest's name and log.
+    /// On madsim, it also provides the guest's addresses.
     ///
     /// # Panics
     /// Panics if `name` is already in use, or if the run would have more than 256 guests.
@@ -59,17 +61,18 @@ impl Sim {
         }
     }
 
-    /// Requires that `key` holds decimal integers, and that no write stores a smaller one than the previous write.
+    /// Requires that `key` holds a decimal integer, and that no write decreases the value.
     pub fn never_decreases(&mut self, key: &str) {
         self.expect(key, Invariant::monotonic(key, false));
     }
 
-    /// Requires that `key` holds decimal integers, and that each write stores a greater one than the previous write.
+    /// Requires that `key` holds a decimal integer, and that every write increases the value.
     pub fn always_increases(&mut self, key: &str) {
         self.expect(key, Invariant::monotonic(key, true));
     }
 
-    /// Requires that a guest changes `key` only while one of its sessions holds the key `lock`.
+    /// Requires that `key` changes only under a lock. A guest may change `key` only while one of the guest's sessions
+    /// has locked the key `lock`.
     ///
     /// This does not apply to semaphores: the holder of a slot does not lock a shared key.
     pub fn written_under_lock(&mut self, key: &str, lock: &str) {
@@ -119,8 +122,8 @@ impl Workload for OpenCluster {
         "test"
     }
 
-    /// Turns on anti-entropy, so that services reach the catalog. Doing so in the plan would also turn on the checker that
-    /// allows no other entries in the catalog.
+    /// Enables anti-entropy, so that services reach the catalog. The plan's anti-entropy setting is not used, because
+    /// it also enables a checker that rejects unexpected catalog entries.
     fn configure(&self, _: usize, config: &mut Config) {
         if config.local.sync_interval.is_zero() {
             config.local.sync_interval = Duration::from_secs(60);

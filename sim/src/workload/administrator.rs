@@ -1,5 +1,6 @@
-//! An administrator who tends the agents: registers checks of nodes, reloads files, joins agents, restarts them gracefully, and looks at
-//! the cluster. An agent lists what it has confirmed, and the catalog's checkers see that it gets there.
+//! Simulates an administrator who maintains the agents. The administrator registers node checks, reloads configuration
+//! files, joins agents, restarts them gracefully and queries the cluster. After an agent acknowledges a change, the
+//! workload reads the change back from that agent. The catalog checkers verify that the change reaches the catalog.
 
 use std::net::SocketAddr;
 
@@ -23,7 +24,7 @@ use crate::kernel::{Answer, Ask, OpenCall, Phase, World};
 use crate::stats::{Counts, counts};
 use crate::{require, violation};
 
-/// Kind of this workload.
+/// The registry entry of this workload.
 pub(super) const KIND: Kind = Kind {
     key: "administrator",
     draw: |_, _| json(&AdministratorPlan { pause_ms: (100, 1_500) }),
@@ -32,32 +33,32 @@ pub(super) const KIND: Kind = Kind {
     },
 };
 
-/// Timeout of a call.
+/// The timeout of a call.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// ID of the check that comes and goes.
+/// The ID of the check that the administrator registers and deregisters.
 const CHECK: &str = "disk";
 
-/// An administrator who tends the agents.
+/// The settings of the administrator workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AdministratorPlan {
-    /// Range of the pause between two tasks.
+    /// The range of the pause between two tasks.
     pub pause_ms: (u64, u64),
 }
 
 counts! {
-    /// What the administrator has done.
+    /// Counts of the administrator's completed tasks.
     Tasks {
-        /// Changes that an agent listed afterwards.
+        /// Changes that were read back from an agent.
         changes: "changes read back",
-        /// Copies of the state that came in one answer.
+        /// Snapshots that were saved in a single response.
         saved: "snapshots saved",
-        /// Agents that were told to step down, and restarted.
+        /// Agents that were asked to step down and then restarted.
         restarts: "graceful restarts",
     }
 }
 
-/// The administrator, who does one thing at a time.
+/// The administrator workload, which runs one task at a time.
 #[derive(Debug)]
 pub struct Administrator {
     plan: AdministratorPlan,
@@ -124,7 +125,7 @@ impl Administrator {
         world.set_timer(Duration::from_millis(self.rng.between(self.plan.pause_ms.0, self.plan.pause_ms.1)), 0);
     }
 
-    fn judge(&mut self, world: &World, call: &OpenCall, response: &Response) -> CheckOutcome {
+    fn check_response(&mut self, world: &World, call: &OpenCall, response: &Response) -> CheckOutcome {
         let is_server = |address: &SocketAddr| host_at(*address).is_some_and(|host| host < world.plan.servers());
         let own = &world.hosts[call.host].config.datacenter;
         self.counts.changes += u64::from(self.done.is_some());
@@ -148,8 +149,13 @@ impl Administrator {
                 let saved = fed.and_then(|()| decoder.finish()).map_err(|why| {
                     violation!("admin/snapshot-readable", [], "a saved snapshot is unreadable: {why}")
                 })?;
-                equals_model(&saved.store, &world.record.model)
-                    .map_err(|why| violation!("admin/snapshot-readable", [], "a saved snapshot is wrong: {why}"))?;
+                equals_model(&saved.store, &world.record.model).map_err(|why| {
+                    violation!(
+                        "admin/snapshot-readable",
+                        [],
+                        "a saved snapshot does not match the expected state: {why}"
+                    )
+                })?;
                 self.counts.saved += 1;
                 read.value.index >= call.low()
             }
@@ -167,7 +173,7 @@ impl Administrator {
         Ok(())
     }
 
-    /// Restarts an agent, unless something else has stopped it.
+    /// Restarts an agent, unless something else has already stopped it.
     fn restart(&mut self, world: &mut World, &OpenCall { host, generation, .. }: &OpenCall) {
         self.counts.restarts += 1;
         world.schedule(Duration::ZERO, format!("{} has stepped down", name(host)), move |world| {
@@ -220,7 +226,7 @@ impl Workload for Administrator {
                 self.ask(world, call.host, list.into());
                 return Ok(());
             }
-            (_, Answer::Reply(Ok(response))) => self.judge(world, &call, response)?,
+            (_, Answer::Reply(Ok(response))) => self.check_response(world, &call, response)?,
             _ => {}
         }
         self.pause(world);

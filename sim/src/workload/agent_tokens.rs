@@ -1,7 +1,7 @@
-//! An operator who replaces the agents' own tokens through the API and through reloads.
+//! Simulates an operator who replaces the agents' own ACL tokens through the API and through configuration reloads.
 //!
-//! After every reply and every start, the agent must have the tokens that a model of its configuration and its disk implies.
-//! The workload needs another one that enables access control, and does nothing without it.
+//! After every reply and every start, the agent's tokens must match a model of its configuration and its disk. This
+//! workload does nothing unless another workload enables access control.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,12 +64,12 @@ fn secret_in(acl: &Acl, which: AgentToken) -> Option<String> {
 struct Settings {
     /// The longest pause between two calls.
     pause_ms: u64,
-    /// Whether the agents store the tokens that they get through the API.
+    /// Whether the agents persist the tokens that are set through the API.
     persists: bool,
 }
 
 counts! {
-    /// Calls of the operator.
+    /// Counts of the operator's calls.
     Done {
         /// Tokens that were set through the API.
         set: "set",
@@ -79,23 +79,24 @@ counts! {
         refused: "refused",
         /// Reloads of the configuration.
         reloads: "reloads",
-        /// Reloads that a stored token overrode in part.
+        /// Reloads in which a persisted token overrode a configured one.
         overridden: "overridden",
-        /// Stored tokens that an agent had after a restart.
+        /// Persisted tokens that an agent restored after a restart.
         restored: "kept across restarts",
     }
 }
 
-/// The model of one token of one agent. `None` stands for no token.
+/// The model of one of an agent's tokens. `None` means that the token is not set.
 #[derive(Debug)]
 struct Slot {
     /// The secret that the agent uses.
     active: Option<String>,
-    /// The secret in the configuration that the agent has read last.
+    /// The secret in the configuration that the agent last read.
     configured: Option<String>,
-    /// The secret that the running agent stores.
+    /// The secret that the running agent has persisted.
     stored: Option<String>,
-    /// The secrets that the disk may have: the last confirmed one, and all that were sent after it.
+    /// The secrets that may be on the disk. These are the last acknowledged secret and all secrets that were sent after
+    /// it.
     on_disk: BTreeSet<Option<String>>,
 }
 
@@ -110,7 +111,7 @@ impl Default for Slot {
 enum Caller {
     Management,
     Recovery,
-    /// A secret that is almost the recovery token.
+    /// A secret that differs slightly from the recovery token.
     Guess,
 }
 
@@ -118,14 +119,14 @@ enum Caller {
 enum Action {
     Set(AgentToken, Option<String>, Caller),
     Reload(Vec<(AgentToken, Option<String>)>),
-    /// A read without a token, to which the default token applies.
+    /// A read without a token. The agent uses its default token for such a read.
     Read,
 }
 
 #[derive(Debug, Default)]
 struct Host {
     slots: BTreeMap<AgentToken, Slot>,
-    /// The open call. There is one at a time, so that their order is known.
+    /// The open call. Only one call is open at a time, so that the order of calls is known.
     open: Option<(CallId, Action)>,
 }
 
@@ -140,13 +141,13 @@ struct AgentTokens {
     settings: Settings,
     rng: Rng,
     hosts: Vec<Host>,
-    /// The number of secrets that were drawn.
+    /// The number of secrets generated so far.
     secrets: u64,
     counts: Done,
 }
 
 impl AgentTokens {
-    /// Draws a new secret, which no server knows, or none.
+    /// Generates a new secret that no server knows, or occasionally returns `None`.
     fn secret(&mut self) -> Option<String> {
         self.secrets += 1;
         (!self.rng.one_in(4)).then(|| format!("secret-{}", self.secrets))
@@ -164,7 +165,8 @@ impl AgentTokens {
             _ => (ask, Caller::Management),
         };
         let slot = self.hosts[host].slot(which);
-        // After a crash, it would be unclear whether the agent has that secret from its disk or from its configuration.
+        // Skip this case: after a crash, it would be unclear whether the agent's secret came from its disk or from its
+        // configuration.
         if secret.is_none() && slot.configured.is_some() && slot.on_disk.contains(&slot.configured) {
             return None;
         }
@@ -174,7 +176,7 @@ impl AgentTokens {
         Some((ask, Action::Set(which, secret, caller)))
     }
 
-    /// Edits the tokens in the configuration files, and returns the reload.
+    /// Randomly edits the tokens in the configuration files, and returns the call that reloads them.
     fn draw_reload(&mut self, host: usize, files: &mut Acl) -> (Ask, Action) {
         for which in PURPOSES {
             let (secret, slot) = (self.secret(), self.hosts[host].slot(which));
@@ -190,7 +192,7 @@ impl AgentTokens {
         (Ask::new(Request::Reconfigure(Box::new(settings))).with_token(None), Action::Reload(tokens.into()))
     }
 
-    fn judge_set(
+    fn check_set(
         &mut self,
         host: usize,
         which: AgentToken,
@@ -198,13 +200,13 @@ impl AgentTokens {
         caller: Caller,
         reply: &Reply,
     ) -> CheckOutcome {
-        // An agent uses the new token even if it cannot store it.
+        // An agent uses the new token even if it cannot persist it.
         let has_effect = matches!(reply, Ok(_) | Err(Error::DiskFull));
         require!(
             caller == Caller::Management || has_effect == (caller == Caller::Recovery),
             "agent-token/recovery",
             [Host(host)],
-            "{} returned {reply:?} for a call with the credential {caller:?}",
+            "{} wrongly returned {reply:?} for a request to set an agent token (the caller's token: {caller:?})",
             name(host)
         );
         self.counts.set += u64::from(has_effect);
@@ -221,7 +223,7 @@ impl AgentTokens {
         Ok(())
     }
 
-    fn judge_reload(&mut self, host: usize, tokens: Vec<(AgentToken, Option<String>)>, reply: &Reply) -> CheckOutcome {
+    fn check_reload(&mut self, host: usize, tokens: Vec<(AgentToken, Option<String>)>, reply: &Reply) -> CheckOutcome {
         let mut is_complete = true;
         for (which, secret) in tokens {
             let slot = self.hosts[host].slot(which);
@@ -235,7 +237,7 @@ impl AgentTokens {
             *reply == Ok(Response::Done(is_complete)),
             "agent-token/reload-reported",
             [Host(host)],
-            "{} answered a reload with {reply:?}, expected Ok(Done({is_complete}))",
+            "{} answered a configuration reload with {reply:?}, expected Ok(Done({is_complete}))",
             name(host)
         );
         self.counts.reloads += 1;
@@ -243,8 +245,9 @@ impl AgentTokens {
         Ok(())
     }
 
-    /// Checks that the agent has started with its stored tokens, and with the configured ones otherwise.
-    fn judge_start(&mut self, world: &World, host: usize) -> CheckOutcome {
+    /// Checks that the agent started with its persisted tokens. If a token was not persisted, the agent must use the
+    /// configured token instead.
+    fn check_start(&mut self, world: &World, host: usize) -> CheckOutcome {
         let Some(agent) = world.agent(host) else { return Ok(()) };
         for which in PURPOSES {
             let slot = self.hosts[host].slot(which);
@@ -314,8 +317,8 @@ impl Workload for AgentTokens {
             return Ok(());
         };
         match action {
-            Action::Set(which, secret, caller) => self.judge_set(host, which, secret, caller, &reply)?,
-            Action::Reload(tokens) => self.judge_reload(host, tokens, &reply)?,
+            Action::Set(which, secret, caller) => self.check_set(host, which, secret, caller, &reply)?,
+            Action::Reload(tokens) => self.check_reload(host, tokens, &reply)?,
             Action::Read => {
                 let default = &self.hosts[host].slot(AgentToken::Default).active;
                 require!(
@@ -345,7 +348,7 @@ impl Workload for AgentTokens {
 
     fn handle_host(&mut self, world: &mut World, host: usize, change: HostChange) -> CheckOutcome {
         match change {
-            HostChange::Started => return self.judge_start(world, host),
+            HostChange::Started => return self.check_start(world, host),
             HostChange::Stopped => {}
             HostChange::Wiped => self.hosts[host] = Host::default(),
         }

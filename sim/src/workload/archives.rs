@@ -1,5 +1,6 @@
-//! An operator who saves archives of the state and restores them, and writes in between. It remembers what each archive holds, and does one
-//! thing after the other. So all that it reads is known, but for writes of which nobody knows whether they took place.
+//! Simulates an operator who saves and restores snapshot archives, and writes data in between. The operator remembers
+//! the content of each archive and runs one task at a time. The result of every read is therefore predictable, except
+//! for writes whose outcome is unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,28 +26,28 @@ use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::stats::{Counts, counts};
 use crate::{require, violation};
 
-/// Kind of this workload.
+/// The registry entry of this workload.
 pub(super) const KIND: Kind = Kind {
     key: "archives",
     draw: |rng, _| json(&ArchivesPlan::draw(rng)),
     build: |_, settings| Ok(Box::new(Archives::new(read(settings)?))),
 };
 
-/// Timeout of each request.
+/// The timeout of each request.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time after which a write of which nobody has heard has no effect any more.
+/// The maximum delay before an unanswered write takes effect.
 const LATE_EFFECT: Duration = Duration::from_secs(20);
 
-/// Beginning of the names of all keys and nodes that the operator writes.
-const OWN: &str = "archived-";
+/// The name prefix of all keys and nodes that the operator writes.
+const PREFIX: &str = "archived-";
 
-/// An operator who saves and restores archives.
+/// The settings of the archives workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ArchivesPlan {
-    /// Range of the pause between two requests.
+    /// The range of the pause between two requests.
     pub pause_ms: (u64, u64),
-    /// Size of the pieces in which an archive is sent.
+    /// The size of the chunks in which an archive is uploaded.
     pub piece_bytes: usize,
 }
 
@@ -58,24 +59,24 @@ impl ArchivesPlan {
 }
 
 counts! {
-    /// What the operator did.
+    /// Counts of the operator's tasks.
     Done {
         /// Keys and nodes written.
         written: "writes",
-        /// Looks at everything.
+        /// Reads of all keys or all nodes.
         looks: "full reads",
         /// Archives saved.
         saved: "archives saved",
         /// Archives restored.
         restored: "restored",
-        /// Restorations that were interrupted, and begun anew.
+        /// Restores that were interrupted and restarted.
         interrupted: "interrupted",
-        /// Steps that were sent again, as nobody knew what had become of them.
+        /// Restore steps that were retried because they failed or their outcome was unknown.
         repeated: "steps retried",
     }
 }
 
-/// All keys with their values, and all nodes.
+/// The keys, values and nodes that the operator has written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct State {
     keys: BTreeMap<String, Bytes>,
@@ -83,23 +84,23 @@ struct State {
 }
 
 impl State {
-    /// Returns the state without what may or may not be there.
-    fn without(&self, doubtful: &BTreeSet<String>) -> Self {
+    /// Returns the state without the keys and nodes in `uncertain`, whose writes have an unknown outcome.
+    fn without(&self, uncertain: &BTreeSet<String>) -> Self {
         let mut known = self.clone();
-        known.keys.retain(|name, _| !doubtful.contains(name));
-        known.nodes.retain(|name| !doubtful.contains(name));
+        known.keys.retain(|name, _| !uncertain.contains(name));
+        known.nodes.retain(|name| !uncertain.contains(name));
         known
     }
 }
 
-/// A saved archive, and what it holds.
+/// A saved archive, and the state that it contains.
 #[derive(Debug)]
 struct Archive {
     bytes: Bytes,
     state: State,
 }
 
-/// What the operator is at.
+/// A task of the operator.
 #[derive(Debug)]
 enum Task {
     Put { name: String, value: Bytes },
@@ -110,29 +111,30 @@ enum Task {
     Restore { archive: usize, id: Uuid, next: usize },
 }
 
-/// The operator.
+/// The archives workload.
 #[derive(Debug)]
 pub struct Archives {
     plan: ArchivesPlan,
     rng: Rng,
-    /// What is there, unless it is doubtful.
+    /// The expected state, except for the names in `uncertain`.
     state: State,
-    /// Names of writes of which nobody knows whether they took place, or when.
-    doubtful: BTreeSet<String>,
+    /// The names of the keys and nodes whose writes have an unknown outcome.
+    uncertain: BTreeSet<String>,
     archives: Vec<Archive>,
-    /// The task in progress. Without a call, its next request is sent after a pause.
+    /// The task in progress. If no call is open, the task's next request is sent after a pause.
     task: Option<Task>,
     call: Option<CallId>,
-    /// Steps that must be refused: their restore was never begun, or another one has overtaken it.
-    strays: BTreeSet<CallId>,
-    /// The index that the operator has seen last.
+    /// The calls that must be rejected. Each belongs to a restore that either never started or has been superseded.
+    must_fail: BTreeSet<CallId>,
+    /// The latest store index that the operator has seen.
     generation: Index,
-    /// An index before the last completed restore, and the index that the current attempt has seen.
-    overtaken: Option<Index>,
+    /// A store index from before the last completed restore. `attempted` is the store index that the operator saw when
+    /// the current restore attempt began.
+    superseded: Option<Index>,
     attempted: Index,
-    /// Archive whose restoration may have taken place after the operator had stopped.
+    /// The archive of an unfinished restore. The restore may still have completed after the operator stopped.
     left_open: Option<usize>,
-    /// Highest indexes of keys and nodes that it saw.
+    /// The highest indexes that the operator has seen for keys and for nodes.
     seen: [Index; 2],
     counts: Done,
 }
@@ -143,13 +145,13 @@ impl Archives {
             plan,
             rng: Rng::seeded(0),
             state: State::default(),
-            doubtful: BTreeSet::new(),
+            uncertain: BTreeSet::new(),
             archives: Vec::new(),
             task: None,
             call: None,
-            strays: BTreeSet::new(),
+            must_fail: BTreeSet::new(),
             generation: Index(0),
-            overtaken: None,
+            superseded: None,
             attempted: Index(0),
             left_open: None,
             seen: [Index(0); 2],
@@ -163,7 +165,7 @@ impl Archives {
     }
 
     fn draw(&mut self) -> Task {
-        let name = format!("{OWN}{}", self.counts.written);
+        let name = format!("{PREFIX}{}", self.counts.written);
         match self.rng.below(20) {
             0..8 => {
                 self.counts.written += 1;
@@ -200,7 +202,7 @@ impl Archives {
                 let node = Node { name: name.clone(), address: "192.0.2.1".to_owned(), ..Node::default() };
                 catalog::Request::Register(Box::new(Registration { node, ..Registration::default() })).into()
             }
-            Task::ListKeys => Kv::List { prefix: Bytes::from_static(OWN.as_bytes()), read }.into(),
+            Task::ListKeys => Kv::List { prefix: Bytes::from_static(PREFIX.as_bytes()), read }.into(),
             Task::ListNodes => catalog::Request::Nodes { filter: Filter::default(), read }.into(),
             Task::Save { id, number, .. } => Snapshot::Read { id: *id, number: *number, read }.into(),
             Task::Restore { archive, id, next } => {
@@ -218,12 +220,12 @@ impl Archives {
         }
     }
 
-    /// Returns whether the next step of a restoration is the last one.
+    /// Returns whether the next step of a restore is the last one.
     fn is_last(&self, archive: usize, next: usize) -> bool {
         next >= self.archives[archive].bytes.len().div_ceil(self.plan.piece_bytes)
     }
 
-    /// Handles the answer to a task's request. Returns what is left to do.
+    /// Handles the outcome of a task's request. Returns the remainder of the task, or `None` if the task is finished.
     fn advance(&mut self, task: Task, outcome: Outcome) -> Result<Option<Task>, String> {
         Ok(match (task, outcome) {
             (Task::Put { name, value }, Outcome::Answer(Response::Done(true))) => {
@@ -235,19 +237,19 @@ impl Archives {
                 None
             }
             (Task::Put { name, .. } | Task::Register { name }, Outcome::Unknown(_)) => {
-                self.doubtful.insert(name);
+                self.uncertain.insert(name);
                 None
             }
             (Task::ListKeys, Outcome::Answer(Response::KvEntries(Read { meta, value }))) => {
                 let found = value.iter().map(|entry| (text(&entry.key), entry.value.clone()));
                 let found = State { keys: found.collect(), nodes: self.state.nodes.clone() };
-                self.judge(0, meta.index, &found)?;
+                self.check_read(0, meta.index, &found)?;
                 None
             }
             (Task::ListNodes, Outcome::Answer(Response::Nodes(Read { meta, value }))) => {
-                let found = value.iter().map(|node| node.name.clone()).filter(|name| name.starts_with(OWN));
+                let found = value.iter().map(|node| node.name.clone()).filter(|name| name.starts_with(PREFIX));
                 let found = State { keys: self.state.keys.clone(), nodes: found.collect() };
-                self.judge(1, meta.index, &found)?;
+                self.check_read(1, meta.index, &found)?;
                 None
             }
             (Task::Save { id, number, mut bytes }, Outcome::Answer(Response::SnapshotPiece(read))) => {
@@ -262,7 +264,7 @@ impl Archives {
             }
             (Task::Restore { archive, next, .. }, Outcome::Answer(_)) if self.is_last(archive, next) => {
                 self.counts.restored += 1;
-                self.overtaken = Some(self.attempted);
+                self.superseded = Some(self.attempted);
                 self.state = self.archives[archive].state.clone();
                 None
             }
@@ -280,7 +282,7 @@ impl Archives {
                     "a freshly saved archive cannot be restored: {error}"
                 ));
             }
-            // Each step may be sent again, whatever became of it.
+            // Restore steps are idempotent, so retry regardless of the outcome.
             (task @ Task::Restore { .. }, _) => {
                 self.counts.repeated += 1;
                 Some(task)
@@ -289,16 +291,17 @@ impl Archives {
         })
     }
 
-    /// Checks what the operator sees, and that an index never goes back, not even by a restoration.
-    fn judge(&mut self, kind: usize, index: Index, found: &State) -> CheckOutcome {
+    /// Checks that a read returned the expected state. Also checks that the indexes of successive reads never decrease,
+    /// even after a restore.
+    fn check_read(&mut self, kind: usize, index: Index, found: &State) -> CheckOutcome {
         self.counts.looks += 1;
         require!(
-            found.without(&self.doubtful) == self.state.without(&self.doubtful),
+            found.without(&self.uncertain) == self.state.without(&self.uncertain),
             "archive/state-matches",
             [],
             "the operator read {found:?}, expected {:?} (ignoring {:?}, whose writes have an unknown outcome)",
             self.state,
-            self.doubtful
+            self.uncertain
         );
         require!(
             index >= self.seen[kind],
@@ -316,17 +319,17 @@ fn text(key: &[u8]) -> String {
     String::from_utf8_lossy(key).into_owned()
 }
 
-/// Returns what the operator has written into a store.
+/// Returns the operator's keys and nodes in `store`.
 fn state_of(store: &Store) -> State {
     let read = ReadOptions::default();
-    let list = Kv::List { prefix: Bytes::from_static(OWN.as_bytes()), read };
+    let list = Kv::List { prefix: Bytes::from_static(PREFIX.as_bytes()), read };
     let keys = match store.read(&list).map(|answer| answer.reply) {
         Some(Ok(Response::KvEntries(Read { value: entries, .. }))) => {
             entries.iter().map(|entry| (text(&entry.key), entry.value.clone())).collect()
         }
         _ => BTreeMap::new(),
     };
-    let nodes = store.nodes().map(|node| node.name.clone()).filter(|name| name.starts_with(OWN));
+    let nodes = store.nodes().map(|node| node.name.clone()).filter(|name| name.starts_with(PREFIX));
     State { keys, nodes: nodes.collect() }
 }
 
@@ -350,24 +353,25 @@ impl Workload for Archives {
         let has_conditions = store.is_some_and(|store| store.protocol() >= Protocol::V10);
         let task = self.task.take().unwrap_or_else(|| self.draw());
         let host = self.rng.below(world.host_count() as u64) as usize;
-        if let Some(generation) = self.overtaken.filter(|_| has_conditions && self.rng.one_in(10)) {
-            // A stalled server passes on a restore that its operator gave up before the last one.
+        if let Some(generation) = self.superseded.filter(|_| has_conditions && self.rng.one_in(10)) {
+            // Simulate a stalled server that forwards an outdated restore. The operator abandoned that restore before
+            // the last completed one.
             let late = Task::Restore { archive: 0, id: conditional_id(generation, self.rng.u64()), next: 0 };
-            self.strays.extend(world.ask(host, Ask::new(self.request(&late)).within(TIMEOUT)));
+            self.must_fail.extend(world.ask(host, Ask::new(self.request(&late)).within(TIMEOUT)));
         }
         if let Task::Restore { archive, .. } = &task
             && self.rng.one_in(30)
         {
-            // Somebody else begins a restoration, and leaves it at that.
+            // Simulate another operator who starts a restore and abandons it.
             let stray = Task::Restore { archive: *archive, id: self.rng.uuid(), next: 0 };
             world.ask(host, Ask::new(self.request(&stray)).within(TIMEOUT));
         }
         if let Task::Restore { archive, next: next @ 1.., .. } = task
             && self.rng.one_in(30)
         {
-            // Somebody else goes on with a restoration that is not in progress.
+            // Simulate another operator who continues a restore that was never started.
             let stray = Task::Restore { archive, id: self.rng.uuid(), next };
-            self.strays.extend(world.ask(host, Ask::new(self.request(&stray)).within(TIMEOUT)));
+            self.must_fail.extend(world.ask(host, Ask::new(self.request(&stray)).within(TIMEOUT)));
         }
         self.call = world.ask(host, Ask::new(self.request(&task)).within(TIMEOUT));
         if self.call.is_none() {
@@ -378,7 +382,7 @@ impl Workload for Archives {
     }
 
     fn handle_answer(&mut self, world: &mut World, id: CallId, _: OpenCall, answer: Answer) -> CheckOutcome {
-        if self.strays.remove(&id) {
+        if self.must_fail.remove(&id) {
             require!(
                 !matches!(answer, Answer::Reply(Ok(_))),
                 "archive/step-in-order",
@@ -398,7 +402,7 @@ impl Workload for Archives {
 
     fn stop(&mut self, world: &mut World) -> CheckOutcome {
         match self.task.take() {
-            Some(Task::Put { name, .. } | Task::Register { name }) => drop(self.doubtful.insert(name)),
+            Some(Task::Put { name, .. } | Task::Register { name }) => drop(self.uncertain.insert(name)),
             Some(Task::Restore { archive, next, .. }) if self.is_last(archive, next) => self.left_open = Some(archive),
             _ => {}
         }
@@ -412,14 +416,14 @@ impl Workload for Archives {
         LATE_EFFECT
     }
 
-    /// Checks that each server has what the operator knows to be there.
+    /// Checks that each server has the state that the operator expects.
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
         let left_open = self.left_open.map(|archive| &self.archives[archive].state);
         for (host, agent) in world.agents().filter(|(host, _)| world.hosts[*host].config.server) {
-            let found = state_of(agent.store()).without(&self.doubtful);
+            let found = state_of(agent.store()).without(&self.uncertain);
             let mut possible = [Some(&self.state), left_open].into_iter().flatten();
             require!(
-                possible.any(|state| state.without(&self.doubtful) == found),
+                possible.any(|state| state.without(&self.uncertain) == found),
                 "archive/converges",
                 [Host(host)],
                 "{} has the state {found:?}, expected {:?}",

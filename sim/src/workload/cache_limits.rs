@@ -1,4 +1,5 @@
-//! Scripted cached reads that reach the limits of an agent's cache: its capacity, and the time for which it refreshes an unused copy.
+//! Scripted cached reads that test the limits of an agent's cache: its capacity, and how long it keeps refreshing an
+//! unused entry.
 //!
 //! A script starts when the cluster has converged, so that every hit and miss is predictable.
 
@@ -19,31 +20,31 @@ use crate::require;
 pub(super) const KIND: Kind = Kind {
     key: "cache_limits",
     draw: |rng, cluster| {
-        // Both scripts are expensive, so only small clusters run them.
+        // Both scripts are expensive, so only single-agent clusters run them.
         let script = [Script::Eviction, Script::Idle].get(rng.below(4) as usize).filter(|_| cluster.agents == 1);
         json(&script)
     },
     build: |plan, settings| {
         let script: Script = read(settings)?;
-        // The clients of access control use the cache, too.
+        // Skip the script if access control is enabled, because the access control clients also use the cache.
         let steps = if plan.has_access_control() { VecDeque::new() } else { script.steps().into() };
         Ok(Box::new(CacheLimits { steps, has_started: false }))
     },
 };
 
-/// The number of copies that an agent keeps.
+/// The number of entries that an agent's cache holds.
 const CAPACITY: usize = 4096;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Script {
-    /// The least recently used copy makes room for a new one.
+    /// Checks that the least recently used entry is evicted when the cache is full.
     Eviction,
-    /// A copy is refreshed for ten minutes after its last use. A later read must ask the servers.
+    /// Checks that an entry is refreshed for ten minutes after its last use. A later read must query the servers.
     Idle,
 }
 
-/// A step of a script. The number selects the service to read.
+/// A step of a script. `Hit` and `Miss` hold the number of the service to read, and `Wait` holds a time in seconds.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Hit(usize),
@@ -118,7 +119,13 @@ impl Workload for CacheLimits {
         if !std::mem::replace(&mut self.has_started, true) {
             self.start_step(world);
         }
-        require!(self.steps.is_empty(), "cache/answers", [], "the cached read {:?} has no answer", self.steps.front());
+        require!(
+            self.steps.is_empty(),
+            "cache/answers",
+            [],
+            "the cached read {:?} was never answered",
+            self.steps.front()
+        );
         Ok(())
     }
 

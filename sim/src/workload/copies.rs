@@ -1,5 +1,6 @@
-//! Operators who save the state of a datacenter by any agent, piece by piece: by client agents, which have no state, and by those of
-//! other datacenters. Each copy must be what the log says, and as recent as all that was known when it was begun.
+//! Simulates operators who download a datacenter's snapshot in chunks. They download through any agent, including
+//! client agents and agents in other datacenters. Each snapshot must match the committed log. It must also include
+//! every change that clients had seen when the download began.
 
 use lictor_core::api::snapshot::{Piece, Request};
 use lictor_core::api::{Read, ReadOptions, Response};
@@ -17,20 +18,20 @@ use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::stats::{Counts, counts};
 use crate::{require, violation};
 
-/// Kind of this workload.
+/// The registry entry of this workload.
 pub(super) const KIND: Kind = Kind {
     key: "copies",
     draw: |_, _| json(&CopiesPlan::default()),
     build: |_, settings| Ok(Box::new(Copies::new(read(settings)?))),
 };
 
-/// Timeout of an operator who waits for a piece.
+/// The timeout of a request for one chunk.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Operators who save the state.
+/// The settings of the snapshot download workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CopiesPlan {
-    /// Range of the pause between two copies.
+    /// The range of the pause between two downloads.
     pub pause_ms: (u64, u64),
 }
 
@@ -41,29 +42,29 @@ impl Default for CopiesPlan {
 }
 
 counts! {
-    /// Copies of the state.
+    /// Counts of snapshot downloads.
     Saved {
-        /// Copies that were begun.
+        /// Downloads that were started.
         begun: "started",
-        /// Pieces that were requested again.
+        /// Chunks that were requested again.
         repeated: "chunks requested again",
-        /// Copies whose last piece has arrived.
+        /// Downloads that received their last chunk.
         complete: "completed",
     }
 }
 
-/// Copy that is being read.
+/// A snapshot download in progress.
 #[derive(Debug)]
 struct Copy {
     id: Uuid,
     host: usize,
     number: u32,
     decoder: Decoder,
-    /// Index of the first state that it may show.
+    /// The lowest index that the snapshot may have.
     low: Option<Index>,
 }
 
-/// All operators who save the state: one at a time.
+/// The snapshot download workload, which runs one download at a time.
 #[derive(Debug)]
 pub struct Copies {
     plan: CopiesPlan,
@@ -82,7 +83,7 @@ impl Copies {
         world.set_timer(Duration::from_millis(pause), 0);
     }
 
-    /// Requests the copy's next piece, or gives the copy up if the agent is down.
+    /// Requests the next chunk of a download, or abandons the download if the agent is down.
     fn request(&mut self, world: &mut World, copy: Copy) {
         let request = Request::Read { id: copy.id, number: copy.number, read: ReadOptions::default() };
         match world.ask(copy.host, Ask::new(request).within(TIMEOUT)) {
@@ -91,16 +92,11 @@ impl Copies {
         }
     }
 
-    /// Takes a piece. The last one completes the copy, which is then judged.
+    /// Handles a received chunk. After the last chunk, checks the complete snapshot.
     fn take(&mut self, world: &mut World, mut copy: Copy, piece: &Piece) -> CheckOutcome {
         let name = format!("snapshot download {} (index {})", copy.id, piece.index);
         let low = copy.low.unwrap_or_default();
-        require!(
-            piece.index >= low,
-            "copy/is-current",
-            [],
-            "{name} is older than index {low}, which clients had already seen"
-        );
+        require!(piece.index >= low, "copy/is-current", [], "{name} is stale: clients had already seen index {low}");
         copy.decoder
             .feed(&piece.bytes)
             .map_err(|why| violation!("copy/chunk-valid", [], "chunk {} of {name} is invalid: {why}", copy.number))?;
@@ -151,7 +147,7 @@ impl Workload for Copies {
         copy.low.get_or_insert(call.low());
         match answer {
             Answer::Reply(Ok(Response::SnapshotPiece(Read { value, .. }))) => self.take(world, copy, &value)?,
-            // Whatever became of the piece, it can be had again, by another agent, too.
+            // A chunk can always be requested again, even through a different agent.
             Answer::TimedOut | Answer::Disconnected if self.rng.one_in(2) => {
                 self.counts.repeated += 1;
                 copy.host = self.rng.below(world.host_count() as u64) as usize;

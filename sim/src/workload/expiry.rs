@@ -1,4 +1,7 @@
-//! Clients that write keys with and without TTLs, and page through them. [`check::expiry`](crate::check::expiry) judges the results.
+//! Simulates clients that write keys with and without TTLs, and read them in pages.
+//! [`check::expiry`](crate::check::expiry) checks the results.
+
+mod limits;
 
 use bytes::Bytes;
 use lictor_core::api::acl::{self, NewToken};
@@ -11,7 +14,7 @@ use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Kind, Workload, json, read};
-use crate::check::expiry::{self, DELETED_BY_CLIENTS, LONGEST_TTL, NARROW_RULES, NARROW_TOKEN};
+use crate::check::expiry::{self, DELETED_BY_CLIENTS, LONGEST_TTL, NARROW_RULES, NARROW_TOKEN, WAIT};
 use crate::check::{CheckOutcome, Checker};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
@@ -48,18 +51,20 @@ struct Settings {
 }
 
 counts! {
-    /// Successful requests of the workload.
+    /// Counts of the workload's successful requests.
     Sent {
         /// Writes with a TTL.
         expiring: "writes with a TTL",
         /// Pages that had a continuation marker.
         continued: "pages with a successor",
-        /// Pages without one, and reads of one key.
+        /// Pages without a continuation marker, and reads of a single key.
         last: "last pages",
+        /// Pages that were read with the narrow token. Only plans with access control have them.
+        narrow: "pages for the narrow token",
     }
 }
 
-/// The state of the token that may read only some keys.
+/// The state of the restricted token, which may read only some keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NarrowToken {
     Unneeded,
@@ -93,14 +98,14 @@ impl Clients {
 
     fn draw(&mut self, world: &World) -> Ask {
         if self.narrow_token == NarrowToken::Missing && self.rng.one_in(2) {
-            let (id, rules) = (NARROW_TOKEN.to_owned(), NARROW_RULES.to_owned());
-            return Ask::new(acl::Request::Set(NewToken { id, rules, ..NewToken::default() }));
+            let (id, kind, rules) = (NARROW_TOKEN.to_owned(), "client".to_owned(), NARROW_RULES.to_owned());
+            return Ask::new(acl::Request::Set(NewToken { id, kind, rules, ..NewToken::default() }));
         }
         let key = self.rng.pick(&expiry::keys().collect::<Vec<_>>()).clone();
         let modified = world.record.model.row(&key).map_or(Index(0), |(index, _)| index);
         let mode = self.rng.pick(&[PutMode::Set, PutMode::Set, PutMode::Cas(modified), PutMode::Cas(Index(0))]).clone();
         let value = expiry::value(None, world.now());
-        match self.rng.below(16) {
+        match self.rng.below(18) {
             0..7 => {
                 let longest = if self.rng.one_in(5) { LONGEST_TTL } else { Duration::from_secs(4) };
                 let ttl = Duration::from_millis(self.rng.between(1_000, longest.as_secs() * 1_000));
@@ -114,13 +119,15 @@ impl Clients {
             }
             10 if key.starts_with(DELETED_BY_CLIENTS.as_bytes()) => Ask::new(kv::Request::Delete { key, cas: None }),
             10 => Ask::new(kv::Request::DeleteTree { prefix: DELETED_BY_CLIENTS.into() }),
-            _ => self.draw_read(key),
+            11 | 12 => self.draw_read(key, world.record.model.applied()),
+            _ => self.draw_read(key, Index(0)),
         }
     }
 
-    fn draw_read(&mut self, key: Bytes) -> Ask {
+    /// Generates a read, which waits for a change after `index` unless that index is 0.
+    fn draw_read(&mut self, key: Bytes, index: Index) -> Ask {
         let consistency = *self.rng.pick(&[Consistency::Default, Consistency::Consistent, Consistency::Stale]);
-        let read = ReadOptions { consistency, ..ReadOptions::default() };
+        let read = ReadOptions { consistency, index, wait: (index > Index(0)).then_some(WAIT) };
         let (prefix, limit) = (Bytes::from(*self.rng.pick(&["x/", "x/", "x/a", "x/c/"])), *self.rng.pick(&[1, 2, 5]));
         let ask = if self.rng.one_in(5) {
             Ask::new(kv::Request::GetWithTtl { key, read })
@@ -157,12 +164,22 @@ impl Workload for Clients {
         if self.is_stopped {
             return Ok(());
         }
+        if self.rng.one_in(12) {
+            // The HTTP layer would reject an invalid request before the agent sees it.
+            let host = self.rng.below(world.host_count() as u64) as usize;
+            world.ask(host, Ask::new(limits::draw(&mut self.rng)).by(self.settings.clients).within(TIMEOUT));
+        }
         let ask = self.draw(world);
         self.send(world, client as usize, ask)
     }
 
     fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
+        if call.client == self.settings.clients {
+            return limits::check_answer(&call, &answer);
+        }
         self.http.check(id, &call, &answer)?;
+        let is_page = matches!(answer, Answer::Reply(Ok(Response::KvPage(_))));
+        self.counts.narrow += u64::from(is_page && call.call.token.as_deref() == Some(NARROW_TOKEN));
         match (call.call.request, answer) {
             (Request::Acl(_), Answer::Reply(Ok(_))) => self.narrow_token = NarrowToken::Created,
             (Request::Kv(kv::Request::PutWithTtl(_)), Answer::Reply(Ok(Response::Done(true)))) => {
@@ -171,6 +188,7 @@ impl Workload for Clients {
             (Request::Kv(request), Answer::Reply(Ok(Response::KvPage(found)))) => match (request, found.value.next) {
                 (kv::Request::Page { page, read }, Some(next)) if !self.is_stopped => {
                     self.counts.continued += 1;
+                    let read = ReadOptions { consistency: read.consistency, ..ReadOptions::default() };
                     let request = kv::Request::Page { page: Box::new(page.after(next)), read };
                     return self.send(world, call.client, Ask::new(request).with_token(call.call.token));
                 }
@@ -189,6 +207,11 @@ impl Workload for Clients {
 
     fn time_to_finish(&self, world: &World) -> Duration {
         TIMEOUT + expiry::time_to_expire(world, LONGEST_TTL)
+    }
+
+    fn check_end(&mut self, _: &mut World) -> CheckOutcome {
+        limits::check_ttl_text(&mut self.rng)?;
+        limits::check_page_bytes(&mut self.rng)
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {

@@ -1,5 +1,5 @@
-//! Operators who replace the gossip keys, several at a time, and do not agree on the key. Now and then the agent that carries out
-//! a command ends half-way. `check/keyring.rs` judges.
+//! Simulates several operators who rotate the gossip keys concurrently and disagree about which key to use.
+//! Occasionally, the agent that runs a command crashes partway through. `check/keyring.rs` checks the results.
 
 use std::collections::BTreeMap;
 
@@ -24,33 +24,34 @@ use crate::require;
 use crate::stats::{Counts, counts};
 use crate::violation;
 
-/// Most looks at the keyrings for the moment at which a command changes the first one.
-const LOOKS: u32 = 100;
+/// The maximum number of polls while waiting for a command to change a keyring.
+const MAX_POLLS: u32 = 100;
 
-/// Kind of this workload.
+/// The registry entry of this workload.
 pub(super) const KIND: Kind = Kind {
     key: "keyring",
     draw: |rng, _| json(&KeyringPlan::draw(rng)),
     build: |_, settings| Ok(Box::new(Operators::new(read(settings)?))),
 };
 
-/// File with the members that an agent knows.
+/// The file in which an agent stores the members that it knows.
 const MEMBERS: &str = "agent/members";
-/// Pause between two attempts to install the last key.
+/// The pause between two attempts to install the final key.
 const LAST_PAUSE: Duration = Duration::from_secs(1);
 
-/// Operators who replace the gossip keys.
+/// The settings of the keyring workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct KeyringPlan {
-    /// Number of operators.
+    /// The number of operators.
     pub operators: usize,
-    /// Number of keys that they choose from, besides the first.
+    /// The number of keys that the operators choose from, in addition to the initial key.
     pub keys: u8,
-    /// Range of the pause between two commands of one operator.
+    /// The range of the pause between two commands of one operator.
     pub pause_ms: (u64, u64),
-    /// Range of the time for which an operator waits.
+    /// The range of an operator's timeout.
     pub timeout_ms: (u64, u64),
-    /// Percentage of commands during which the agent ends, if there are faults at all.
+    /// The percentage of commands that are interrupted by a crash of the agent. Applies only if the plan allows such
+    /// faults.
     pub crash_percent: u64,
 }
 
@@ -69,7 +70,7 @@ impl KeyringPlan {
 }
 
 counts! {
-    /// Commands on the keyring.
+    /// Counts of keyring commands.
     Commands {
         /// Keys that all agents have installed.
         installed: "installed",
@@ -77,25 +78,26 @@ counts! {
         used: "used",
         /// Keys that all agents have removed.
         removed: "removed",
-        /// Lists of keys.
+        /// Successful listings of the keys.
         listed: "listed",
         /// Commands that failed.
         failed: "failed",
         /// Commands with an unknown outcome.
         unknown: "unknown",
-        /// Agents that ended during a command.
+        /// Agents that crashed during a command.
         crashed: "agents crashed during a command",
     }
 }
 
-/// All operators.
+/// The keyring workload.
 #[derive(Debug)]
 struct Operators {
     plan: KeyringPlan,
     rng: Rng,
-    /// The key that the agents' configuration has.
+    /// The initial key from the agents' configuration.
     first: Option<Key>,
-    /// Whether all agents know each other, and would after a restart.
+    /// Whether the operators may start. They start once all agents know each other and would remember each other after
+    /// a restart.
     may_begin: bool,
     open: BTreeMap<CallId, usize>,
     commands: Commands,
@@ -113,7 +115,7 @@ impl Operators {
         }
     }
 
-    /// Returns the key with this number; 0 is the first one.
+    /// Returns the key with the given number. Key 0 is the initial key.
     fn key(&self, number: u8) -> String {
         let first = self.first.as_ref().filter(|_| number == 0);
         format_key(
@@ -121,7 +123,7 @@ impl Operators {
         )
     }
 
-    /// Draws a command that makes sense now and then.
+    /// Generates a random command, which may not be valid for the current keyrings.
     fn draw_request(&mut self) -> Request {
         let number =
             u8::try_from(self.rng.below(u64::from(self.plan.keys) + 1)).expect("the key number should fit in a u8");
@@ -134,7 +136,7 @@ impl Operators {
         }
     }
 
-    /// Returns the next step to a keyring that has the last key alone; `None` if all agents have that.
+    /// Returns the next command of the rotation to the final key, or `None` if every keyring holds only that key.
     fn last_request(&self, world: &World) -> Option<Request> {
         let last = self.key(self.plan.keys + 1);
         let rings: Vec<Vec<String>> =
@@ -162,10 +164,11 @@ impl Operators {
             return self.pause(world, operator);
         };
         self.open.insert(id, operator);
-        let is_rough = Severity::of(&world.plan.faults) == Severity::Full;
-        if world.phase() == Phase::Faults && is_rough && self.rng.percent(self.plan.crash_percent) {
+        let has_full_faults = Severity::of(&world.plan.faults) == Severity::Full;
+        if world.phase() == Phase::Faults && has_full_faults && self.rng.percent(self.plan.crash_percent) {
             self.commands.crashed += 1;
-            // A step takes a few times the latency of the network, which may be anything from microseconds to tens of milliseconds.
+            // Each step of a command takes a few network round trips. A round trip takes from microseconds to tens of
+            // milliseconds.
             let after = Duration::from_micros(1 << self.rng.between(8, 18));
             let down_ms = self.rng.between(100, 3_000);
             world.schedule(
@@ -176,10 +179,10 @@ impl Operators {
                     if is_over { Ok(()) } else { Crash { target: Target::Host(host), down_ms }.begin(world) }
                 },
             );
-        } else if world.phase() == Phase::Faults && is_rough && self.rng.one_in(8) {
+        } else if world.phase() == Phase::Faults && has_full_faults && self.rng.one_in(8) {
             let other = self.rng.below(world.host_count() as u64) as usize;
             let pause = Duration::from_millis(self.rng.between(2_000, 8_000));
-            pause_at_change(world, (other, pause), all_keys(world), LOOKS);
+            pause_at_change(world, (other, pause), all_keys(world), MAX_POLLS);
         }
     }
 }
@@ -188,20 +191,26 @@ fn all_keys(world: &World) -> Vec<Vec<Key>> {
     world.agents().map(|(_, agent)| keys_of(agent)).collect()
 }
 
-/// Pauses a host as soon as the first keyring changes: it has agreed to the change by then, and does not confirm it.
-fn pause_at_change(world: &mut World, (host, pause): (usize, Duration), before: Vec<Vec<Key>>, looks: u32) {
+/// Pauses a host as soon as any keyring changes. The host has then already agreed to the change, but the pause prevents
+/// it from acknowledging the change.
+fn pause_at_change(world: &mut World, (host, pause): (usize, Duration), before: Vec<Vec<Key>>, polls_left: u32) {
     let after = world.net.round_trip() / 4;
-    world.schedule(after, format!("{} will be paused if a keyring has changed", name(host)), move |world| {
-        match world.phase() {
-            Phase::Faults if all_keys(world) != before => world.pause_host(host, pause),
-            Phase::Faults if looks > 0 => pause_at_change(world, (host, pause), before, looks - 1),
-            _ => {}
-        }
-        Ok(())
-    });
+    world.schedule(
+        after,
+        format!("{} will be paused if the keyring of any agent has changed", name(host)),
+        move |world| {
+            match world.phase() {
+                Phase::Faults if all_keys(world) != before => world.pause_host(host, pause),
+                Phase::Faults if polls_left > 0 => pause_at_change(world, (host, pause), before, polls_left - 1),
+                _ => {}
+            }
+            Ok(())
+        },
+    );
 }
 
-/// Returns whether all agents know each other, and have written that down: whoever is new to a pool may have another key.
+/// Returns whether all agents know each other and have saved their member lists to disk. Key rotation waits for this,
+/// because an agent that is new to a pool may have a different key.
 pub(super) fn know_each_other(world: &mut World) -> bool {
     let names: Vec<String> = world.hosts.iter().map(|host| host.config.name.clone()).collect();
     world.agents().filter(|(_, agent)| agent.gossip().live() == names.len()).count() == names.len()
@@ -245,7 +254,7 @@ impl Workload for Operators {
             let request = self.draw_request();
             self.send(world, operator, request);
         } else if operator == 0 {
-            // One of them puts things in order.
+            // After the faults, one operator rotates all agents to the final key.
             match self.last_request(world) {
                 Some(request) => self.send(world, operator, request),
                 None => world.set_timer(LAST_PAUSE, 0),
@@ -273,7 +282,7 @@ impl Workload for Operators {
         Ok(())
     }
 
-    /// Checks that a key could be replaced once all faults had ended.
+    /// Checks that a key rotation completes after all faults have ended.
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
         match self.last_request(world).filter(|_| self.may_begin) {
             Some(request) => Err(violation!(
@@ -286,7 +295,7 @@ impl Workload for Operators {
     }
 
     fn time_to_converge(&self, world: &World) -> Duration {
-        // Each command may fail once, as a member was not back yet.
+        // Allow each command to fail once, because a member may not have rejoined yet.
         let commands = u32::from(self.plan.keys) + 4;
         world.time_to_see_all() + (LAST_PAUSE + Duration::from_secs(12)) * commands
     }

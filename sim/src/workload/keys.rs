@@ -1,5 +1,5 @@
-//! Clients of the key-value store. Each one does one thing after the other, and remembers what it last saw, for its
-//! `?cas=` and `?index=`. They are part of every plan.
+//! The key-value clients, which are part of every plan. Each client runs one operation at a time, and remembers the
+//! indexes that it last saw for use in `?cas=` and `?index=`.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::plan::{ClientPlan, KEYS, PREFIXES, Plan};
 
-/// All clients of the key-value store.
+/// The workload that runs all key-value clients.
 #[derive(Debug)]
 pub struct KeyClients {
     plan: Vec<ClientPlan>,
@@ -30,7 +30,7 @@ impl KeyClients {
         Self { plan: plan.clients.clone(), keys: plan.keys, all: Vec::new() }
     }
 
-    /// Pauses a client before its next operation. Its number is that of its timer.
+    /// Schedules a client's next operation after a pause. The timer's ID is the client's number.
     fn think(&mut self, world: &mut World, client: usize) {
         let think = self.all[client].think();
         world.set_timer(think, client as u64);
@@ -57,7 +57,7 @@ impl Workload for KeyClients {
         let (hosts, op) = (world.host_count(), world.record.next_op());
         let client = &mut self.all[number];
         if world.agent(client.host).is_none() {
-            // The connection is refused, so there is no operation.
+            // The connection is refused, so no operation is recorded.
             client.maybe_move(hosts, true);
             self.think(world, number);
             return Ok(());
@@ -88,19 +88,20 @@ impl Workload for KeyClients {
     }
 }
 
-/// A client.
+/// One key-value client.
 #[derive(Debug)]
 struct Client {
     plan: ClientPlan,
     rng: Rng,
     keys: usize,
-    /// Host that it uses.
+    /// The host that the client is connected to.
     host: usize,
-    /// Call in progress.
+    /// The call in progress.
     current: Option<CallId>,
-    /// Last modify index of each key that it saw.
+    /// The last modify index that the client saw for each key.
     modified: BTreeMap<Bytes, Index>,
-    /// Last index that it received for a key (true) or a prefix (false).
+    /// The last index that the client received for each key or prefix. The `bool` is `true` for a key and `false` for a
+    /// prefix.
     watched: BTreeMap<(bool, Bytes), Index>,
 }
 
@@ -122,30 +123,31 @@ impl Client {
         self.rng.micros(self.plan.think_us)
     }
 
-    /// Returns its timeout for the next operation.
+    /// Returns a random timeout for the next operation. `blocks` is the wait time if the operation is a blocking query.
     fn timeout(&mut self, blocks: Option<Duration>) -> Duration {
         let (low, high) = self.plan.timeout_ms;
         let timeout = self.rng.duration(Duration::from_millis(low), Duration::from_millis(high + 1));
         match blocks {
-            // Some time out early. The jitter may add a sixteenth.
+            // Let some blocking queries time out early. The other timeouts allow for the server's jitter, which may
+            // extend the wait by a sixteenth.
             Some(wait) if !self.rng.one_in(5) => timeout + wait * 9 / 8,
             _ => timeout,
         }
     }
 
-    /// Returns whether it hangs up when it times out, rather than silently leaving.
+    /// Randomly decides whether the client closes its connection on a timeout, rather than disappearing silently.
     fn hangs_up(&mut self) -> bool {
         !self.rng.one_in(5)
     }
 
-    /// Switches to another host sometimes, and always after a broken connection.
+    /// Switches to a random host after a broken connection, and occasionally at other times.
     fn maybe_move(&mut self, hosts: usize, broken: bool) {
         if broken || self.rng.percent(self.plan.switches_host_percent) {
             self.host = self.rng.below(hosts as u64) as usize;
         }
     }
 
-    /// Returns its next request.
+    /// Generates the client's next request.
     fn next_request(&mut self, op: OpId) -> Request {
         let mix = &self.plan.mix;
         let weights = [mix.put, mix.cas, mix.delete, mix.delete_tree, mix.get, mix.list, mix.watch];
@@ -176,7 +178,7 @@ impl Client {
         }
     }
 
-    /// Records what it learns from a response.
+    /// Updates the client's known indexes from a response.
     fn learn(&mut self, request: &Request, outcome: &Outcome) {
         let Outcome::Answer(response) = outcome else { return };
         let Some(entries) = history::entries_of(response) else { return };
@@ -199,7 +201,7 @@ impl Client {
     }
 
     fn put(&mut self, op: OpId, mode: PutMode) -> Request {
-        // Now and then a value that takes several sectors of the log.
+        // Occasionally write a value that spans several disk sectors of the log.
         let size = if self.rng.one_in(8) { self.rng.below(3_000) as usize } else { 8 };
         Request::Put { key: self.key(), value: history::value_of(op, size), flags: op as u64, mode }
     }
@@ -216,7 +218,7 @@ impl Client {
             _ => unreachable!("a watch is always a get or a list request"),
         };
         let seen = self.watched.get(&(is_key, about));
-        // The first time, it does not block.
+        // The first query has no index, so it does not block.
         read.index = seen.copied().unwrap_or_default();
         let wait = *self.rng.pick(&[50, 300, 2_000, 10_000, 60_000]);
         read.wait = Some(Duration::from_millis(self.rng.between(wait / 2, wait)));

@@ -1,5 +1,6 @@
-//! A steady load of writes through the servers, rare writes through otherwise idle client agents, and a monitor that reads a key and
-//! the servers' health. The monitor demands that a cluster whose writes keep failing is not called healthy.
+//! Generates a steady load of writes through the servers, and occasional writes through otherwise idle client agents. A
+//! monitor reads a key and the servers' health. The monitor checks that the cluster is not reported as healthy while
+//! writes keep failing.
 
 use lictor_core::api::kv::{PutMode, Request};
 use lictor_core::api::{Error, ReadOptions, Response, operator};
@@ -18,7 +19,7 @@ use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::require;
 use crate::stats::{Counts, counts};
 
-/// Kind of this workload.
+/// The registry entry of this workload.
 pub(super) const KIND: Kind = Kind {
     key: "load",
     draw: |_, _| json(&LoadPlan::default()),
@@ -33,26 +34,26 @@ pub(super) const KIND: Kind = Kind {
     },
 };
 
-/// The clients, each of which has the timer of its number.
+/// The client numbers, which also serve as timer IDs.
 const WRITER: usize = 0;
 const MONITOR: usize = 1;
 const OCCASIONAL_WRITER: usize = 2;
 
-/// Timeout of all clients. An agent answers sooner, whatever happens.
+/// The request timeout of all clients. An agent must always answer before the timeout expires.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Time for which writes may fail before the servers' health shows it.
+/// The time limit for the servers' health status to show that writes are failing.
 const NOTICED_WITHIN: Duration = Duration::from_secs(2);
 
-/// Settings of the load.
+/// The settings of the load workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct LoadPlan {
-    /// Number of keys, which are overwritten in turn.
+    /// The number of keys, which are overwritten in rotation.
     keys: u64,
-    /// Size of each value.
+    /// The size of each value.
     value_bytes: usize,
-    /// Time between two writes.
+    /// The interval between two writes.
     every_ms: u64,
 }
 
@@ -63,29 +64,30 @@ impl Default for LoadPlan {
 }
 
 counts! {
-    /// Calls of the load.
+    /// Counts of the workload's calls.
     Loaded {
-        /// Writes that took place.
+        /// Successful writes.
         written: "writes",
-        /// Those of them that went through an idle client agent.
+        /// Successful writes that went through an idle client agent.
         by_idle_agents: "through idle client agents",
-        /// Writes that a leader refused, as it could not commit.
+        /// Writes that the leader rejected because it could not commit.
         refused: "refused because of full disks",
-        /// Writes that failed in the log of such a leader.
+        /// Writes that failed because the leader could not commit them after appending them to its log.
         stuck: "failed after being appended",
         /// Reads that succeeded while writes failed.
         read_meanwhile: "reads served while writes failed",
     }
 }
 
-/// The load.
+/// The load workload.
 #[derive(Debug)]
 struct Load {
     plan: LoadPlan,
     rng: Rng,
-    /// Number of writes that were sent.
+    /// The number of writes that were sent.
     written: u64,
-    /// Time since which every write has failed for a leader that cannot commit.
+    /// The start of the current series of failed writes. Every write since then has failed because the leader cannot
+    /// commit.
     failing_since: Option<Instant>,
     counts: Loaded,
 }
@@ -99,7 +101,7 @@ impl Load {
         Request::Put { key: key.into(), value: value.into(), flags: 0, mode: PutMode::Set }
     }
 
-    /// Picks one of the servers or one of the client agents. Clients avoid a host with a slow link.
+    /// Picks a random server, or a random client agent if `is_client_agent` is true. Skips hosts that have a slow link.
     fn pick(&mut self, world: &World, is_client_agent: bool) -> Option<usize> {
         let fits =
             |host: &usize| world.hosts[*host].plan.client == is_client_agent && world.net.bandwidth(*host).is_none();
@@ -114,7 +116,8 @@ impl Workload for Load {
     }
 
     fn configure(&self, _: usize, config: &mut Config) {
-        // The store takes several seconds on a slow link, in which the log grows by far more than the leader keeps by itself.
+        // Keep the log short. Sending a snapshot over a slow link takes several seconds. In that time, the log grows
+        // far beyond the length that the leader normally retains.
         let snapshots = &mut config.snapshots;
         (snapshots.bytes, snapshots.trailing_entries, snapshots.kept_bytes, snapshots.piece_bytes) =
             (1, 3, 8_000, 2_000);

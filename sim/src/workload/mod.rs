@@ -1,17 +1,22 @@
-//! Workloads: what clients, users and operators do while faults happen. A workload sends calls, sets timers, and judges
-//! by what it gets back.
+//! Workloads simulate the clients, users and operators of a cluster while faults are injected. A workload sends calls,
+//! sets timers and checks the responses.
 //!
-//! Those of [`KINDS`] can be drawn from a seed and stand in a plan under their keys. A program may add others with
-//! [`Simulation::workload`](crate::run::Simulation::workload).
+//! The workloads in [`KINDS`] can be generated from a seed, and a plan stores their settings under their keys. A
+//! program can add other workloads with [`Simulation::workload`](crate::run::Simulation::workload).
 
 pub mod access;
 mod acl_records;
 pub mod administrator;
 mod agent_tokens;
 pub mod archives;
+mod audit;
+mod backups;
 mod cache_limits;
+mod causes;
+mod certificates;
 mod changes;
 mod checks;
+mod components;
 pub mod copies;
 pub mod exec;
 mod expiry;
@@ -20,6 +25,7 @@ mod history;
 mod imports;
 pub mod keyring;
 pub mod keys;
+mod limits;
 mod load;
 pub mod locks;
 pub(crate) mod login;
@@ -33,6 +39,7 @@ pub mod registrations;
 pub mod resolvers;
 mod rollouts;
 mod service_watchers;
+mod startup;
 mod text;
 mod timers;
 pub mod tokens;
@@ -47,32 +54,32 @@ use serde_json::Value;
 pub use crate::kernel::workload::{CheckRunEvent, HostChange, Workload};
 use crate::plan::Plan;
 
-/// What the draw of a workload depends on.
+/// The cluster parameters that are used to generate a workload's settings.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cluster {
-    /// Number of agents.
+    /// The number of agents.
     pub(crate) agents: usize,
     pub(crate) election_ms: u64,
-    /// Duration of the fault phase.
+    /// The duration of the fault phase.
     pub(crate) fault_ms: u64,
 }
 
 /// A workload, or the reason why its settings are invalid.
 type Built = Result<Box<dyn Workload>, String>;
 
-/// Kind of a workload that can be drawn and read.
+/// A kind of workload whose settings can be generated from a seed or read from a plan.
 #[derive(Debug)]
 pub struct Kind {
-    /// Key of its settings in a plan.
+    /// The key of the workload's settings in a plan.
     pub key: &'static str,
-    /// Draws its settings.
+    /// Generates random settings for the workload.
     pub(crate) draw: fn(&mut Rng, Cluster) -> Value,
-    /// Builds it with these settings.
+    /// Builds the workload from its settings.
     build: fn(&Plan, Value) -> Built,
 }
 
-/// All kinds of workloads that can be drawn and read. Clients of the key-value store are part of every plan.
-pub const KINDS: [&Kind; 33] = [
+/// All kinds of workload that a plan can name. The key-value clients are not listed, because every plan includes them.
+pub const KINDS: [&Kind; 40] = [
     &operator::KIND,
     &registrations::KIND,
     &locks::KIND,
@@ -106,6 +113,13 @@ pub const KINDS: [&Kind; 33] = [
     &login::KIND,
     &history::KIND,
     &expiry::KIND,
+    &backups::KIND,
+    &audit::KIND,
+    &limits::KIND,
+    &startup::KIND,
+    &certificates::KIND,
+    &causes::KIND,
+    &components::KIND,
 ];
 
 /// Builds the workloads of a plan.
@@ -119,17 +133,18 @@ pub(crate) fn of(plan: &Plan) -> Result<Vec<Box<dyn Workload>>, String> {
         workloads.push((kind.build)(plan, settings.clone()).map_err(|why| format!("`{key}`: {why}"))?);
     }
     workloads.extend(access::AccessPlan::of(plan)?.iter().flat_map(access::workloads));
-    // Its drill cuts datacenters off, so it must follow the drill of access control.
+    // Sort the login workload last: its end-of-run test partitions datacenters, so it must follow the revocation test
+    // of access control.
     workloads.sort_by_key(|workload| workload.name() == login::KEY);
     Ok(workloads)
 }
 
-/// Reads a workload's settings.
+/// Deserializes a workload's settings.
 fn read<T: serde::de::DeserializeOwned>(settings: Value) -> Result<T, String> {
     serde_json::from_value(settings).map_err(|why| why.to_string())
 }
 
-/// Returns a workload's settings as they stand in a plan.
+/// Serializes a workload's settings for a plan.
 fn json(settings: &impl serde::Serialize) -> Value {
     serde_json::to_value(settings).expect("workload settings should serialize to JSON")
 }

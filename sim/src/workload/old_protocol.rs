@@ -1,7 +1,9 @@
-//! Runs all agents of a datacenter with one protocol version, which may be older than that of the other datacenters.
+//! Runs all agents of a datacenter with the same protocol version. That version may be older than the version of the
+//! other datacenters.
 //!
-//! Unless both have protocol 10, a secondary datacenter replicates tokens by listing them all. The workloads and the checker of
-//! [access control](super::access) judge what the replicated tokens allow, and that revoked ones stop working.
+//! If either datacenter does not support protocol 10, the secondary replicates tokens by listing them all. The [access
+//! control](super::access) workloads and their checker verify the permissions of the replicated tokens. They also
+//! verify that revoked tokens stop working.
 
 use lictor_core::config::Config;
 use lictor_core::protocol::Protocol;
@@ -23,7 +25,7 @@ pub(super) const KIND: Kind = Kind {
 
 #[derive(Debug, Serialize, Deserialize)]
 struct OldProtocol {
-    /// The newest protocol version that the agents know.
+    /// The newest protocol version that the agents support.
     version: u16,
 }
 

@@ -1,5 +1,6 @@
-//! The operator. It stands in for what agents do when they find each other (they add new members, and report changed
-//! addresses), and for people with tools. Like any client it calls some host, waits, times out, and calls again.
+//! Simulates an operator who manages the raft configuration. In place of gossip-based discovery, the operator adds new
+//! servers and reports changed addresses. The operator also sends the requests that a person would send with admin
+//! tools. Like any client, the operator calls a host, waits, times out and retries.
 
 use std::collections::BTreeMap;
 
@@ -21,44 +22,44 @@ use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::stats::{Counts, counts};
 use crate::{require, violation};
 
-/// Most open calls.
+/// The maximum number of open calls.
 const MAX_OPEN_CALLS: usize = 2;
 
-/// Time after which a call without a reply no longer has an effect.
+/// The maximum delay before an unanswered call takes effect.
 const LATE_EFFECT: Duration = Duration::from_secs(20);
 
-/// Kind of this workload.
+/// The registry entry of this workload.
 pub(super) const KIND: Kind = Kind {
     key: "operator",
     draw: |rng, cluster| json(&OperatorPlan::draw(rng, cluster)),
     build: |_, settings| Ok(Box::new(Operator::new(read(settings)?))),
 };
 
-/// The operator, who stands in for the agents' discovery of each other, and for people with tools.
+/// The settings of the operator workload, which manages the raft configuration in place of gossip-based discovery.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct OperatorPlan {
-    /// Range of the pause between two calls.
+    /// The range of the pause between two calls.
     pub pause_ms: (u64, u64),
-    /// Range of the timeout.
+    /// The range of the call timeout.
     #[serde(rename = "patience_ms")]
     pub timeout_ms: (u64, u64),
-    /// Percentage of calls that go to a random host instead of the leader.
+    /// The percentage of calls that go to a random host instead of the leader.
     #[serde(rename = "strays_percent")]
     pub wrong_target_percent: u64,
-    /// Percentage of calls that transfer the leadership.
+    /// The percentage of calls that transfer leadership.
     pub transfers_percent: u64,
-    /// Percentage of calls that are useless or invalid.
+    /// The percentage of calls that are unnecessary or invalid.
     #[serde(rename = "meddles_percent")]
     pub invalid_percent: u64,
-    /// Whether the leader removes dead servers itself.
+    /// Whether the leader removes dead servers automatically.
     pub cleanup_dead_servers: bool,
-    /// Time without contact after which a server is dead.
+    /// The dead-server timeout. A server is considered dead after this long without contact.
     pub dead_ms: u64,
-    /// Time that a server must be healthy before it gets a vote.
+    /// How long a server must be healthy before it is promoted to voter.
     pub stabilization_ms: u64,
-    /// Longest time without contact of a healthy server.
+    /// The contact timeout. A server counts as unhealthy after going longer than this without contact.
     pub last_contact_ms: u64,
-    /// Most entries that a healthy server may lack.
+    /// The maximum number of log entries by which a healthy server may lag.
     pub max_trailing_logs: u64,
 }
 
@@ -75,7 +76,7 @@ impl OperatorPlan {
             dead_ms: *rng.pick(&[election_ms * 5, 4_000, 15_000]),
             cleanup_dead_servers: rng.one_in(2),
             stabilization_ms: *rng.pick(&[0, 100, 1_000]),
-            // A healthy server answers every heartbeat, and may have a slow disk and a slow link.
+            // A healthy server answers every heartbeat, but may have a slow disk and a slow link.
             last_contact_ms: election_ms.max(200),
             max_trailing_logs: *rng.pick(&[5, 50, 250]),
         }
@@ -83,40 +84,41 @@ impl OperatorPlan {
 }
 
 counts! {
-    /// Calls of the operator.
+    /// Counts of the operator's calls.
     Calls {
-        /// Calls.
+        /// Calls that were sent.
         asked: "calls",
         /// Successful calls.
         done: "succeeded",
-        /// Refused calls.
+        /// Rejected calls.
         refused: "refused",
         /// Calls with an unknown outcome.
         unknown: "unknown",
     }
 }
 
-/// The operator.
+/// The operator workload.
 #[derive(Debug)]
 pub struct Operator {
     plan: OperatorPlan,
     rng: Rng,
-    /// Open calls.
+    /// The open calls.
     open: BTreeMap<CallId, OpenRequest>,
-    /// Live voters whose removal has an unknown outcome, and until when it may still take place.
+    /// The live voters that the operator has tried to remove, with an unknown outcome. Each value is the latest time at
+    /// which the removal may still take effect.
     unknown: BTreeMap<usize, Instant>,
     /// Whether the leader has the operator's autopilot settings.
     has_configured: bool,
     calls: Calls,
 }
 
-/// Open call of the operator.
+/// An open call of the operator.
 #[derive(Debug)]
 struct OpenRequest {
     request: Request,
-    /// Whether the request is invalid, so that it must be refused.
+    /// Whether the request is invalid and must be rejected.
     is_invalid: bool,
-    /// Live voter that it removes.
+    /// The live voter that the request removes.
     removes: Option<usize>,
 }
 
@@ -142,7 +144,7 @@ impl Operator {
         }
     }
 
-    /// Returns a useless or invalid request, and whether it must be refused.
+    /// Generates an unnecessary or invalid request. Returns the request and whether it must be rejected.
     fn draw_invalid_request(&mut self, members: &Configuration) -> (Request, bool) {
         let read = ReadOptions { consistency: Consistency::Default, index: Index(0), wait: None };
         match self.rng.below(8) {
@@ -152,7 +154,7 @@ impl Operator {
             3 => {
                 let (mut ids, lone) = (members.voters(), members.voter_count() == 1);
                 match ids.next().filter(|_| lone) {
-                    // Another server may have got a vote meanwhile. Then the removal does no harm.
+                    // Another server may have become a voter in the meantime, in which case the removal is valid.
                     Some(last) => (Request::RemovePeer(Peer::Id(last.0.to_string())), false),
                     None => (Request::AutopilotHealth, false),
                 }
@@ -168,7 +170,7 @@ impl Operator {
     }
 }
 
-/// Change that the operator wants.
+/// A change that the operator needs to make.
 #[derive(Debug)]
 struct Need {
     request: Request,
@@ -181,7 +183,7 @@ impl Workload for Operator {
     }
 
     fn configure(&self, _: usize, config: &mut Config) {
-        // Dead servers are removed sooner, because runs are short.
+        // Remove dead servers sooner than by default, because runs are short.
         config.limits.dead_after = Duration::from_millis(self.plan.dead_ms);
     }
 
@@ -213,7 +215,7 @@ impl Workload for Operator {
         let is_unknown = !matches!(&answer, Answer::Reply(reply)
             if !matches!(reply, Err(error) if error.is_outcome_unknown()));
         if let Some(server) = open.removes.filter(|_| is_unknown) {
-            // It may have taken effect, or may still do so.
+            // The removal may have taken effect, or may still do so.
             self.unknown.insert(server, world.now() + LATE_EFFECT);
         }
         self.publish_removals(world);
@@ -240,7 +242,7 @@ impl Workload for Operator {
         Ok(())
     }
 
-    /// Ends the operator's own faults. The autopilot settings are sent again.
+    /// Stops the operator's disruptive and invalid calls, and makes the operator send the autopilot settings again.
     fn handle_heal(&mut self, _: &mut World) -> CheckOutcome {
         self.has_configured = false;
         self.plan.wrong_target_percent = 0;
@@ -249,7 +251,8 @@ impl Workload for Operator {
         Ok(())
     }
 
-    /// Servers that lost their disks receive a snapshot, and must be healthy for a while, one after the other.
+    /// Allows time to replace the servers that lost their disks. Each such server must receive a snapshot and
+    /// stabilize, one server at a time.
     fn time_to_finish(&self, world: &World) -> Duration {
         let (_, pause) = self.plan.pause_ms;
         let (_, timeout) = self.plan.timeout_ms;
@@ -257,7 +260,7 @@ impl Workload for Operator {
         each * (2 * world.host_count() as u32)
     }
 
-    /// Checks that the members are those that the operator wants, each with a vote.
+    /// Checks that the raft configuration has exactly the intended servers, and that all of them are voters.
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
         let Some(members) = world.record.raft.members() else {
             return Err(violation!("raft/members-known", [], "no raft configuration has been committed"));
@@ -305,7 +308,7 @@ impl Workload for Operator {
 }
 
 impl Operator {
-    /// Returns the next request, given these members, and whether it must be refused.
+    /// Returns the next request for the given configuration, and whether the request must be rejected.
     fn next_request(&mut self, world: &World, members: &Configuration) -> Option<(Need, bool)> {
         let needs = self.needs(world, members);
         let plain = |request| Need { request, removes: None };
@@ -328,7 +331,7 @@ impl Operator {
         needs.into_iter().nth(chosen).map(|need| (need, false))
     }
 
-    /// Returns the changes that are necessary.
+    /// Returns the changes that would bring the configuration to the intended state.
     fn needs(&mut self, world: &World, members: &Configuration) -> Vec<Need> {
         let mut needs = Vec::new();
         for (host, target) in world.hosts.iter().enumerate() {
@@ -347,7 +350,7 @@ impl Operator {
             let server = server_of(id);
             let by_id = Request::RemovePeer(Peer::Id(id.0.to_string()));
             if world.record.raft.is_lost(server) {
-                // The leader removes it, too, once another server has replaced it.
+                // Autopilot also removes a lost server, once another server has replaced it.
                 let in_the_way = members.address(id) == Some(world.hosts[world.host_of[server]].address());
                 if in_the_way || !self.plan.cleanup_dead_servers || self.rng.one_in(8) {
                     needs.push(Need { request: by_id, removes: None });
@@ -364,7 +367,8 @@ impl Operator {
         needs
     }
 
-    /// Returns whether the other servers can do without a live one. No other server may be about to be removed.
+    /// Returns whether a live server can be removed without risking the quorum. A voter cannot be removed while another
+    /// removal is pending.
     fn may_remove(world: &World, server: usize, members: &Configuration) -> bool {
         if !members.is_voter(peer(server)) {
             return true;
@@ -391,7 +395,7 @@ impl Operator {
         }
     }
 
-    /// Tells the faults which live voters may yet be removed.
+    /// Publishes the live voters whose removal may still take effect, so that faults can avoid breaking the quorum.
     fn publish_removals(&self, world: &mut World) {
         let open = self.open.values().filter_map(|open| open.removes).map(|server| (server, Instant::NEVER));
         world.removing = self.unknown.clone().into_iter().chain(open).collect();

@@ -1,7 +1,7 @@
-//! An operator who rehearses a recovery with `raft/peers.json` on copies of the servers' disks.
+//! Simulates an operator who rehearses a recovery with `raft/peers.json` on copies of the servers' disks.
 //!
-//! Each rehearsal writes a drawn file and makes the calls with which the production driver starts a server. A model of the
-//! file's format predicts the members or the error.
+//! Each rehearsal writes a random `peers.json` and runs the recovery code. The production driver runs the same code
+//! when it starts a server. A model of the file format predicts the resulting configuration or error.
 
 use std::net::SocketAddr;
 
@@ -23,22 +23,22 @@ use crate::kernel::rng::RngExt as _;
 use crate::stats::{Counts, counts};
 use crate::{require, violation};
 
-/// Kind of this workload.
+/// The registry entry of this workload.
 pub(super) const KIND: Kind = Kind {
     key: "peers_file",
     draw: |_, _| json!({}),
     build: |_, _| Ok(Box::new(Rehearsals { rng: Rng::seeded(0), counts: Files::default() })),
 };
 
-/// Pause between two rehearsals.
+/// The interval between two rehearsals.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Largest size of the file.
+/// The maximum size of `peers.json`.
 const MAX_BYTES: usize = 1 << 20;
 
 counts! {
-    /// Drawn files.
+    /// Counts of the generated files.
     Files {
-        /// Files that replaced the members.
+        /// Files that replaced the raft configuration.
         forced: "applied",
         /// Valid files that were removed without effect.
         removed: "removed",
@@ -47,11 +47,11 @@ counts! {
     }
 }
 
-/// An element of the list, with its meaning.
+/// An element of the server list in `peers.json`.
 #[derive(Clone, Debug)]
 enum Item {
     Address(SocketAddr),
-    /// The ID, the address and the optional field `non_voter`.
+    /// A server object with an ID, an address and the optional field `non_voter`.
     Server(PeerId, SocketAddr, Option<bool>),
     Invalid(Value),
 }
@@ -87,7 +87,7 @@ impl Item {
     }
 }
 
-/// Returns the members that a list describes, or a part of the expected error message.
+/// Returns the configuration that a server list describes, or a substring of the expected error message.
 fn model(items: &[Item], known: &Configuration) -> Result<Configuration, String> {
     let mut members = Configuration::default();
     for (number, item) in (1..).zip(items) {
@@ -105,7 +105,7 @@ fn model(items: &[Item], known: &Configuration) -> Result<Configuration, String>
     if members.servers.values().any(|server| server.voter) { Ok(members) } else { Err("no voter".to_owned()) }
 }
 
-/// Draws a list from the known servers, some of which are missing, moved, replaced or repeated.
+/// Generates a server list from the known servers. Some of the servers are omitted, moved, replaced or duplicated.
 fn draw_items(rng: &mut Rng, known: &Configuration) -> Vec<Item> {
     let mut items = Vec::new();
     for (number, (id, server)) in known.servers.iter().enumerate() {
@@ -123,7 +123,8 @@ fn draw_items(rng: &mut Rng, known: &Configuration) -> Vec<Item> {
     items
 }
 
-/// Draws the text of a file for a list. Returns it with a part of the expected error, if the text itself is invalid.
+/// Generates the text of a `peers.json` file for a server list. If the text itself is invalid, also returns a substring
+/// of the expected error.
 fn draw_text(rng: &mut Rng, items: &[Item]) -> (String, Option<&'static str>) {
     let list = Value::Array(items.iter().map(Item::json).collect()).to_string();
     let padded = |size: usize| format!("{list}{}", " ".repeat(size - list.len()));
@@ -142,7 +143,7 @@ fn apply(disk: &mut Disk, operations: &[FileOp]) {
     disk.sync_repairs(operations);
 }
 
-/// The operator.
+/// The `peers.json` workload.
 #[derive(Debug)]
 struct Rehearsals {
     rng: Rng,
@@ -156,7 +157,8 @@ impl Rehearsals {
         let Some(known) = before.configuration() else { return Ok(()) };
         let items = draw_items(&mut self.rng, known);
         let (text, problem) = draw_text(&mut self.rng, &items);
-        // A server that lists itself as the only voter takes its log back.
+        // Do not simulate a lost log for a sole voter. A server that lists itself as the only voter restores the log
+        // that was set aside.
         let is_alone = model(&items, known).is_ok_and(|members| members.voters().eq([config.id]));
         let has_lost_log = !is_alone && self.rng.one_in(5);
         if has_lost_log {
@@ -169,7 +171,10 @@ impl Rehearsals {
             None => model(&items, known),
         };
         apply(&mut disk, &[FileOp::Write { file: PEERS.to_owned(), offset: 0, bytes: text.into() }]);
-        let case = format!("{} with the members {known} (lost log: {has_lost_log}) read {items:?}", name(host));
+        let case = format!(
+            "{}, with the raft configuration {known} (log lost: {has_lost_log}), read the peers.json entries {items:?}",
+            name(host)
+        );
         let (recovered, members) = match (recovery::recover_server(&mut disk, config.id), expected) {
             (Ok(recovered), Ok(members)) => (recovered, members),
             (Err(Failure::Peers(error)), Err(part)) if error.contains(&part) => {
@@ -199,7 +204,7 @@ impl Rehearsals {
             recovered.warnings.iter().any(|warning| warning.starts_with(PEERS)),
             "peers-file/reported",
             [Host(host)],
-            "{case} without telling the operator"
+            "{case}, but logged no warning about that file"
         );
         let verdict = recovered.check(config);
         require!(

@@ -1,6 +1,6 @@
-//! Clients that register services with checks, update these, set maintenance mode, fire user events, and list the
-//! events that arrived. At the end, an agent must know every registration that it has confirmed, and no event may
-//! arrive at it twice.
+//! Simulates clients that register services with checks, update the checks, set maintenance mode, fire user events, and
+//! list the received events. At the end of a run, each agent must have every registration that it acknowledged. No
+//! agent may receive an event twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,40 +27,40 @@ use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::stats::{Counts, counts};
 use crate::{require, violation};
 
-/// Name of the events that must reach all agents at the end, and their number.
+/// The name of the final events, which must reach all agents at the end of a run.
 const LAST: &str = "last";
 const LAST_EVENTS: usize = 3;
 
-/// Longest time after which an event has reached nearly all agents, if nothing goes wrong. Gossip misses one now and then, and agents that
-/// compare what they know bring it later.
+/// The time limit for an event to reach nearly all agents if there are no faults. Gossip occasionally misses an agent,
+/// which then receives the event through push/pull.
 const LONGEST_EVENT: Duration = Duration::from_secs(3);
 
-/// Most services of one agent.
+/// The maximum number of services per agent.
 const SERVICES: u64 = 4;
 
-/// Check that an agent has while its node is in maintenance.
+/// The ID of the check that an agent has while its node is in maintenance mode.
 const NODE_MAINTENANCE: &str = "_node_maintenance";
 
-/// Names of all services.
+/// The names of all services.
 pub(super) const SERVICE_NAMES: [&str; 2] = ["service-0", "service-1"];
 
-/// Tag that a service gets in the catalog at the end.
+/// A service tag. At the end of a run, the workload sets this tag directly in the catalog, bypassing the agent.
 const OUTSIDE: &str = "outside";
 
-/// First of the timers, one for each host, after which its events are listed again.
+/// The first ID of the timers that retry an event listing. Each host has one such timer.
 const LIST_AGAIN: u64 = 1;
 
-/// Kind of this workload.
+/// The registry entry of this workload.
 pub(super) const KIND: WorkloadKind = WorkloadKind {
     key: "registrar",
     draw: |rng, _| json(&RegistrationClientsPlan::draw(rng)),
     build: |plan, settings| Ok(Box::new(RegistrationClients::new(read(settings)?, plan.hosts.len()))),
 };
 
-/// Clients that register services with agents, update their checks, set maintenance mode, and fire events.
+/// The settings of the clients that register services, update checks, set maintenance mode and fire events.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RegistrationClientsPlan {
-    /// Range of the pause between two calls.
+    /// The range of the pause between two calls.
     pub pause_ms: (u64, u64),
 }
 
@@ -72,13 +72,13 @@ impl RegistrationClientsPlan {
 }
 
 counts! {
-    /// Calls of the registration clients.
+    /// Counts of the registration clients' calls.
     Calls {
-        /// Calls.
+        /// Calls that were sent.
         asked: "calls",
         /// Successful calls.
         done: "succeeded",
-        /// Refused calls.
+        /// Calls that failed.
         refused: "refused",
         /// User events fired.
         events_fired: "events fired",
@@ -87,49 +87,50 @@ counts! {
     }
 }
 
-/// All registration clients.
+/// The registration workload.
 #[derive(Debug)]
 pub struct RegistrationClients {
     plan: RegistrationClientsPlan,
     rng: Rng,
-    /// Open calls, by ID.
+    /// The purpose of each open call.
     open: BTreeMap<CallId, Kind>,
-    /// Possible registrations of each agent: for each service its port, or `None` if it is not registered.
+    /// The possible ports of each service on each agent. A `None` in the set means that the service may not be
+    /// registered at all.
     known: Vec<BTreeMap<String, BTreeSet<Option<i64>>>>,
-    /// Whether each agent's node may be in maintenance, and not be.
+    /// For each agent, the possible values of its maintenance mode.
     maintained: Vec<BTreeSet<bool>>,
-    /// Events that each agent has received.
+    /// The events that each agent has received.
     received: Vec<ReceivedEvents>,
-    /// When the last events were fired.
+    /// The time at which the final events were fired.
     last_fired: Option<Instant>,
-    /// How often an agent has received them late.
+    /// The number of late deliveries of the final events.
     late: usize,
-    /// Indexes of the catalog's responses.
+    /// The indexes of earlier catalog responses. Later responses must not have lower indexes.
     indexes: Indexes,
-    /// Service whose tags were changed in the catalog at the end.
+    /// The service that the workload retagged in the catalog at the end of the run.
     retagged: Option<Retagged>,
     calls: Calls,
 }
 
-/// Service whose tags were changed in the catalog, with `EnableTagOverride`.
+/// A service that was retagged in the catalog. The service has `EnableTagOverride` set.
 #[derive(Debug)]
 struct Retagged {
     host: usize,
     id: String,
-    /// Time of the change.
+    /// The time at which the change was acknowledged.
     done: Option<Instant>,
 }
 
-/// Purpose of a call.
+/// The purpose of a call.
 #[derive(Debug)]
 enum Kind {
-    /// Register a service with this port, or deregister it.
+    /// Registers a service with the given port, or deregisters it if the port is `None`.
     Service { host: usize, id: String, port: Option<i64> },
-    /// Begin or end the node's maintenance.
+    /// Enables or disables the node's maintenance mode.
     Maintenance { host: usize, begins: bool },
-    /// List the events that arrived.
+    /// Lists the events that the agent has received.
     ListEvents,
-    /// Change a service's tags in the catalog.
+    /// Changes a service's tags in the catalog.
     Retag,
     /// Any other request.
     Other,
@@ -152,7 +153,7 @@ impl RegistrationClients {
         }
     }
 
-    /// Draws a request to an agent. There is one change of its services at a time.
+    /// Generates a random request for an agent. At most one change to the agent's services is in flight at a time.
     fn draw(&mut self, host: usize) -> Option<(Request, Kind)> {
         let busy = self.open.values().any(|kind| matches!(kind, Kind::Service { host: at, .. } if *at == host));
         let number = self.rng.below(SERVICES);
@@ -191,13 +192,13 @@ impl RegistrationClients {
         }
     }
 
-    /// Returns whether an earlier change of a node's maintenance was not answered yet.
+    /// Returns whether a change to the node's maintenance mode is still in flight.
     fn is_maintaining(&self, host: usize) -> bool {
         self.open.values().any(|kind| matches!(kind, Kind::Maintenance { host: at, .. } if *at == host))
     }
 
     fn definition(&mut self, id: &str, number: u64, port: i64) -> ServiceDefinition {
-        // A short TTL runs out soon, and a long one never does.
+        // The short TTL expires during the run, and the long one never does.
         let ttl = *self.rng.pick(&[Duration::from_secs(2), Duration::from_secs(3_600), Duration::from_secs(3_600)]);
         let check = CheckDefinition { ttl, ..CheckDefinition::default() };
         ServiceDefinition {
@@ -252,14 +253,15 @@ impl Workload for RegistrationClients {
             Kind::Service { host, id, port } if is_done => {
                 self.known[host].insert(id, BTreeSet::from([port]));
             }
-            // It may have taken effect, or not.
+            // The request may or may not have taken effect.
             Kind::Service { host, id, port } => {
                 self.known[host].entry(id).or_insert_with(|| BTreeSet::from([None])).insert(port);
             }
             Kind::Maintenance { host, begins } if is_done => self.maintained[host] = BTreeSet::from([begins]),
             Kind::Maintenance { host, begins } => drop(self.maintained[host].insert(begins)),
             Kind::ListEvents => {
-                // Otherwise too many calls are open, or the agent stops. The call is repeated when the agent returns.
+                // Any other failure means that too many calls are open or that the agent is stopping. The call is
+                // repeated when the agent restarts.
                 match &answer {
                     Answer::Reply(Ok(Response::Events(listed))) => self.receive_events(world, &call, listed)?,
                     Answer::Reply(reply) if is_refusal(reply) => {
@@ -333,8 +335,8 @@ impl RegistrationClients {
         }
     }
 
-    /// Checks after the last fault that tags which were changed in the catalog persist, and reach the agent, if its
-    /// service has `EnableTagOverride`.
+    /// Checks that a tag change in the catalog persists and reaches the agent, if the service has `EnableTagOverride`
+    /// set. The check runs after the last fault.
     fn changed_tags_persist(&mut self, world: &mut World) -> CheckOutcome {
         let Some(sync_ms) = world.plan.pool.as_ref().map(|pool| pool.sync_ms).filter(|ms| *ms > 0) else {
             return Ok(());
@@ -350,11 +352,11 @@ impl RegistrationClients {
             return Ok(());
         };
         let Some(local) = world.agent(*host).map(lictor_core::agent::Agent::local) else { return Ok(()) };
-        // The agent learns of the change with its next comparison.
-        let compared = done.is_some_and(|done| world.now().since(done) >= Duration::from_millis(sync_ms * 3));
+        // The agent picks up the change in its next catalog sync.
+        let has_synced = done.is_some_and(|done| world.now().since(done) >= Duration::from_millis(sync_ms * 3));
         let known = local.services().find(|service| service.id == *id).and_then(|service| service.tags.clone());
         require!(
-            compared && known.is_some_and(|tags| tags == [OUTSIDE]),
+            has_synced && known.is_some_and(|tags| tags == [OUTSIDE]),
             "registration/tag-override-kept",
             [Host(*host)],
             "the tag of service {id} was changed in the catalog, but agent {} has not adopted the new tag",
@@ -382,7 +384,7 @@ impl RegistrationClients {
         self.send(world, host, catalog::Request::Register(Box::new(registration)).into(), Kind::Retag);
     }
 
-    /// Lists the events that have arrived, now or once the index has changed.
+    /// Lists the events that an agent has received. A nonzero `index` makes the call block until the list changes.
     fn list_events(&mut self, world: &mut World, host: usize, index: u64) {
         let none = String::new();
         let (name, node_filter, service_filter, tag_filter) = (none.clone(), none.clone(), none.clone(), none);
@@ -391,7 +393,8 @@ impl RegistrationClients {
         self.send(world, host, list.into(), Kind::ListEvents);
     }
 
-    /// Lists an agent's events after it could not resolve the token, unless its restart has led to a new call.
+    /// Lists an agent's events again after the agent failed to resolve the token. Does nothing if a restart has already
+    /// triggered a new call.
     fn list_events_again(&mut self, world: &mut World, host: usize) {
         let is_listing =
             |(id, call): (CallId, &OpenCall)| call.host == host && matches!(self.open.get(&id), Some(Kind::ListEvents));
@@ -424,28 +427,30 @@ impl RegistrationClients {
         Ok(())
     }
 
-    /// Checks that each agent has the services and the maintenance that it has confirmed.
+    /// Checks that each agent has the services and the maintenance mode that it acknowledged.
     fn registrations_persist(&self, world: &World) -> CheckOutcome {
         for (host, agent) in world.agents() {
-            is_as_confirmed(agent.local(), &self.known[host])
+            check_acknowledged(agent.local(), &self.known[host])
                 .map_err(|why| violation!("registration/persists", [Host(host)], "{} {why}", name(host)))?;
             let is_maintained = agent.local().checks().any(|check| check.id == NODE_MAINTENANCE);
             require!(
                 self.maintained[host].contains(&is_maintained),
                 "registration/maintenance-persists",
                 [Host(host)],
-                "the maintenance mode of {} is {is_maintained}, which contradicts the last acknowledged request",
+                "the maintenance mode flag of {} is {is_maintained}, which contradicts the last acknowledged request",
                 name(host)
             );
         }
         Ok(())
     }
 
-    /// Checks after the last fault that events of one name, which are fired at once, reach all agents.
+    /// Fires several events with the same name simultaneously after the last fault, and checks that they reach all
+    /// agents.
     fn last_events_reach_all(&mut self, world: &mut World) -> CheckOutcome {
         if self.last_fired.is_none() {
             self.last_fired = Some(world.now());
-            // With access control, a client agent forwards an event once, perhaps to a server that is gone.
+            // Fire events only from servers if access control is enabled. A client agent would forward the event only
+            // once, possibly to a dead server.
             let fires = |host: &usize| world.hosts[*host].config.server || !world.plan.has_access_control();
             let living: Vec<usize> = world.agents().map(|(host, _)| host).filter(fires).collect();
             for number in 0..LAST_EVENTS {
@@ -470,23 +475,23 @@ impl RegistrationClients {
     }
 }
 
-/// Compares an agent's services with the possible ones.
-fn is_as_confirmed(local: &Registrations, known: &BTreeMap<String, BTreeSet<Option<i64>>>) -> CheckOutcome {
-    let there: BTreeMap<&str, i64> = local
+/// Checks that an agent's services are consistent with its acknowledged registrations.
+fn check_acknowledged(local: &Registrations, known: &BTreeMap<String, BTreeSet<Option<i64>>>) -> CheckOutcome {
+    let actual_ports: BTreeMap<&str, i64> = local
         .services()
         .filter(|service| !access::is_tenants(&service.name))
         .map(|service| (service.id.as_str(), service.port))
         .collect();
-    for (id, may_be) in known {
-        let is = there.get(id.as_str()).copied();
+    for (id, possible_ports) in known {
+        let is = actual_ports.get(id.as_str()).copied();
         require!(
-            may_be.contains(&is),
+            possible_ports.contains(&is),
             "registration/confirmed-port",
             [Subject::name(id)],
-            "has the port {is:?} for its service {id}, but its acknowledged registrations allow only {may_be:?}"
+            "has the port {is:?} for its service {id}, but its acknowledged registrations allow only {possible_ports:?}"
         );
     }
-    let unexpected = there.keys().find(|id| !known.contains_key(**id) && !id.starts_with(FROM_FILE));
+    let unexpected = actual_ports.keys().find(|id| !known.contains_key(**id) && !id.starts_with(FROM_FILE));
     require!(
         unexpected.is_none(),
         "registration/no-unknown-service",

@@ -1,4 +1,5 @@
-//! Clients that block on the content hash of an agent's service, while its owner changes one field at a time.
+//! Simulates clients that watch an agent's service, using blocking queries on the service's content hash. Meanwhile, a
+//! writer changes one field of the service at a time.
 
 use std::collections::BTreeMap;
 
@@ -35,13 +36,13 @@ pub(super) const KIND: Kind = Kind {
 const ID: &str = "watched";
 const WAIT: Duration = Duration::from_secs(2);
 
-/// The number of fields that vary. Each has two values.
+/// The number of service fields that vary. Each field alternates between two values.
 const FIELDS: u64 = 8;
 
 counts! {
-    /// Blocking queries for a service.
+    /// Counts of the blocking queries for a service.
     Watches {
-        /// Queries that a change has woken.
+        /// Queries that were woken by a change.
         woken: "woken",
         /// Queries that ended without a change.
         expired: "expired",
@@ -50,11 +51,11 @@ counts! {
 
 #[derive(Debug, Default)]
 struct Host {
-    /// The last definition, with one bit for each field.
+    /// The latest service definition, encoded with one bit per field.
     variant: u64,
-    /// The open write. There is one at a time, so that its reply shows its effect.
+    /// The open write. Only one is open at a time, so that its effect can be checked when its reply arrives.
     write: Option<CallId>,
-    /// The open queries with the hashes that they know.
+    /// The open queries, each with the hash that it sent.
     watches: BTreeMap<CallId, String>,
 }
 
@@ -62,7 +63,7 @@ struct Host {
 struct ServiceWatchers {
     rng: Rng,
     hosts: Vec<Host>,
-    /// All services that were seen, by their hash.
+    /// All service definitions seen so far, keyed by content hash.
     hashed: BTreeMap<String, Service>,
     counts: Watches,
 }
@@ -89,7 +90,7 @@ fn service_at(world: &World, host: usize) -> Option<&Service> {
 }
 
 impl ServiceWatchers {
-    fn judge_write(&mut self, world: &World, id: CallId, call: &OpenCall) -> CheckOutcome {
+    fn check_write(&mut self, world: &World, id: CallId, call: &OpenCall) -> CheckOutcome {
         let (host, current) = (call.host, service_at(world, call.host));
         if world.agent(host).is_none() || world.hosts[host].generation != call.generation {
             return Ok(());
@@ -101,7 +102,7 @@ impl ServiceWatchers {
                 first == service,
                 "service/hash-changes",
                 [],
-                "{first:?} and {service:?} have the same content hash"
+                "the different services {first:?} and {service:?} have the same content hash"
             );
         }
         // With access control, a woken query may have to wait for its token.
@@ -117,7 +118,7 @@ impl ServiceWatchers {
         Ok(())
     }
 
-    fn judge_watch(&mut self, world: &World, call: &OpenCall, known: &str, reply: &Reply) -> CheckOutcome {
+    fn check_watch(&mut self, world: &World, call: &OpenCall, known: &str, reply: &Reply) -> CheckOutcome {
         let Ok(Response::LocalHealth(found)) = reply else { return Ok(()) };
         let (took, is_unchanged) =
             (world.now().since(call.invoked), found.iter().any(|(it, _)| it.content_hash() == known));
@@ -182,14 +183,15 @@ impl Workload for ServiceWatchers {
         let (write, known) = (state.write.take_if(|write| *write == id), state.watches.remove(&id));
         let Answer::Reply(reply) = answer else { return Ok(()) };
         match (write, known, &call.call.request) {
-            (Some(_), ..) if reply.is_ok() => self.judge_write(world, id, &call),
-            (_, Some(known), _) => self.judge_watch(world, &call, &known, &reply),
+            (Some(_), ..) if reply.is_ok() => self.check_write(world, id, &call),
+            (_, Some(known), _) => self.check_watch(world, &call, &known, &reply),
             (None, None, AnyRequest::Agent(Request::DeregisterService { id })) => {
                 require!(
                     reply == Err(Error::ProtectedService) || reply.is_err() && world.plan.has_access_control(),
                     "service/server-service-stays",
                     [Host(call.host)],
-                    "the server {} answered the deregistration of `{id}` with {reply:?}",
+                    "the server {} answered the deregistration of the protected service `{id}` with {reply:?}, \
+                     expected `ProtectedService`",
                     name(call.host)
                 );
                 Ok(())

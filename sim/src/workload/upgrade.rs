@@ -1,5 +1,6 @@
-//! An operator who replaces the build of the agents one after the other, and now and then puts one back, while users ask for what only the new
-//! build has. An agent of the earlier release is one that admits to know no more than that did.
+//! Simulates a rolling upgrade. An operator upgrades the agents one at a time and occasionally rolls one back, while
+//! users send requests that only the new build supports. The previous release is simulated by limiting an agent's
+//! protocol version.
 
 use std::collections::BTreeMap;
 
@@ -27,28 +28,29 @@ use crate::kernel::{Answer, Ask, OpenCall, Phase, World};
 use crate::stats::{Counts, counts};
 use crate::{require, violation};
 
-/// Kind of this workload.
+/// The registry entry of this workload.
 pub(super) const KIND: Kind = Kind {
     key: "upgrade",
     draw: |rng, cluster| json(&UpgradePlan::draw(rng, cluster.election_ms)),
     build: |_, settings| Ok(Box::new(Upgrade::new(read(settings)?))),
 };
 
-/// Timer of the operator.
+/// The ID of the operator's timer.
 const OPERATOR: u64 = 0;
-/// Timer of the users.
+/// The ID of the users' timer.
 const USER: u64 = 1;
 
-/// An operator who upgrades a cluster.
+/// The settings of the upgrade workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UpgradePlan {
-    /// Range of the pause between two agents.
+    /// The minimum and maximum pause between the upgrades of two agents.
     pub pause_ms: (u64, u64),
-    /// Range of the time for which an agent is down.
+    /// The range of an agent's downtime during its upgrade.
     pub down_ms: (u64, u64),
-    /// Percentage of steps that put an agent back to the earlier build, if that still reads its data.
+    /// The percentage of steps that roll an agent back to the previous build. A rollback happens only if that build can
+    /// still read the agent's data.
     pub back_percent: u64,
-    /// Range of the pause between two requests of users.
+    /// The range of the pause between two user requests.
     pub ask_ms: (u64, u64),
 }
 
@@ -58,7 +60,7 @@ impl UpgradePlan {
         let ask = *rng.pick(&[100, 500]);
         Self {
             pause_ms: (pause / 4, pause),
-            // Nobody exchanges a program faster than the others notice that it is gone.
+            // In practice, replacing a binary takes long enough for the other agents to notice the outage.
             down_ms: (2 * election_ms, 6 * election_ms),
             back_percent: *rng.pick(&[0, 20, 50]),
             ask_ms: (ask / 2, ask * 2),
@@ -67,29 +69,31 @@ impl UpgradePlan {
 }
 
 counts! {
-    /// Steps of an upgrade.
+    /// Counts of the steps of an upgrade.
     Steps {
         /// Agents that were started with the new build.
         upgraded: "upgraded",
-        /// Agents that were put back to the earlier one.
+        /// Agents that were rolled back to the previous build.
         put_back: "rolled back",
-        /// Servers that were not added, as their build was too old.
+        /// Servers that were not added to the cluster because their build was too old.
         too_old: "too old to be added",
-        /// Requests that were refused until all servers are upgraded.
+        /// Requests that were rejected because not all servers were upgraded yet.
         not_yet: "new requests refused before the upgrade",
-        /// Requests that only the new build has, and that succeeded.
+        /// Successful requests that needed the new build.
         done: "new requests succeeded",
     }
 }
 
-/// The operator and the users.
+/// The upgrade workload, which simulates the operator and the users.
 #[derive(Debug)]
 struct Upgrade {
     plan: UpgradePlan,
     rng: Rng,
-    /// Queries that were created, and those that are read again.
+    /// The open calls that create or read back a prepared query. Each entry holds the query's node metadata. For a
+    /// read, it also holds the query's ID.
     open: BTreeMap<CallId, (Meta, Option<Uuid>)>,
-    /// Servers that were set up with the earlier build when the new version was in force, by their hosts.
+    /// The outdated servers, keyed by host. These servers were provisioned with the previous build after the new
+    /// protocol version became active.
     outdated: BTreeMap<usize, usize>,
     asked: u64,
     steps: Steps,
@@ -112,7 +116,7 @@ impl Upgrade {
         world.set_timer(Duration::from_millis(self.rng.between(low, high)), timer);
     }
 
-    /// Replaces the build of an agent.
+    /// Restarts an agent with a build that supports the given protocol version.
     fn replace(&mut self, world: &mut World, host: usize, knows: Protocol) {
         let count = if knows > Protocol::V7 { &mut self.steps.upgraded } else { &mut self.steps.put_back };
         *count += 1;
@@ -131,7 +135,7 @@ impl Upgrade {
         });
     }
 
-    /// Takes the next step, if a machine is there to take it on.
+    /// Upgrades or rolls back a random agent, if that agent is running.
     fn operate(&mut self, world: &mut World) {
         let host = self.rng.below(world.host_count() as u64) as usize;
         let goes_back = self.rng.percent(self.plan.back_percent);
@@ -148,7 +152,7 @@ impl Upgrade {
         }
     }
 
-    /// Checks that no server becomes a member before it knows the version in force.
+    /// Checks that no server joins the raft configuration before it supports the active protocol version.
     fn check_outdated(&self, world: &World) -> CheckOutcome {
         let Some(members) = world.record.raft.members() else { return Ok(()) };
         for (host, server) in &self.outdated {
@@ -164,7 +168,8 @@ impl Upgrade {
         Ok(())
     }
 
-    /// Asks an agent of the new build for something that needs the new version.
+    /// Picks a random agent, and sends it a request that needs the new protocol version. Does nothing unless that agent
+    /// runs the new build.
     fn ask(&mut self, world: &mut World) {
         let host = self.rng.below(world.host_count() as u64) as usize;
         if world.hosts[host].config.protocol == Protocol::V7 {
@@ -179,7 +184,7 @@ impl Upgrade {
         }
     }
 
-    /// Reads a query that was created, by an agent that knows all of it.
+    /// Reads back a newly created query through an agent that runs the new build.
     fn read_again(&mut self, world: &mut World, node_meta: Meta, query: Uuid) {
         let newer = |host: &usize| world.hosts[*host].config.protocol > Protocol::V7;
         let hosts: Vec<usize> = (0..world.host_count()).filter(newer).collect();
@@ -193,7 +198,7 @@ impl Upgrade {
     }
 }
 
-/// Returns whether an agent has anything that the earlier release cannot read.
+/// Returns whether an agent has data that the previous release cannot read.
 fn is_upgraded(agent: &Agent) -> bool {
     let is_newer =
         |entry: &Entry| matches!(&entry.payload, Payload::Command(bytes) if Command::version_of(bytes) > Protocol::V7);
@@ -252,7 +257,7 @@ impl Workload for Upgrade {
         Ok(())
     }
 
-    /// Sets some empty machines up from an old image.
+    /// Provisions some wiped servers with the previous build, as if from an old image.
     fn handle_host(&mut self, world: &mut World, host: usize, change: HostChange) -> CheckOutcome {
         let is_new_server = change == HostChange::Wiped && world.hosts[host].config.server;
         let in_force = world.record.model.needed_at(world.record.raft.commit());
@@ -263,7 +268,7 @@ impl Workload for Upgrade {
         Ok(())
     }
 
-    /// Upgrades the machines with an old image that are left.
+    /// Upgrades the remaining servers that were provisioned with the previous build.
     fn handle_heal(&mut self, world: &mut World) -> CheckOutcome {
         for host in std::mem::take(&mut self.outdated).into_keys() {
             if world.agent(host).is_none() {
@@ -275,7 +280,7 @@ impl Workload for Upgrade {
         Ok(())
     }
 
-    /// Upgrades a server that is too old for the cluster, as its leader tells the operator to.
+    /// Upgrades a server when the leader reports that the server is too old for the cluster.
     fn handle_notice(&mut self, world: &mut World, _: usize, notice: &Notice) -> CheckOutcome {
         let Notice::Servers(ServerEvent::TooOld { name, .. }) = notice else { return Ok(()) };
         self.steps.too_old += 1;
@@ -286,7 +291,7 @@ impl Workload for Upgrade {
         Ok(())
     }
 
-    /// Checks that the newest version is in force that all servers know.
+    /// Checks that the active protocol version is the newest one that all servers support.
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
         let Some(leader) = world.agents().map(|(_, agent)| agent).find(|agent| agent.raft().is_leader()) else {
             return Err(violation!("upgrade/has-leader", [], "there is no leader"));

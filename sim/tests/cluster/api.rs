@@ -1,4 +1,4 @@
-//! Tests of `Cluster` itself: its faults have their effects, runs are deterministic, and the checkers are on.
+//! Tests of `Cluster` itself: faults take effect, runs are deterministic, and the checkers are enabled.
 
 use lictor_core::api::{Consistency, Error};
 use lictor_sim::Cluster;
@@ -65,7 +65,8 @@ fn same_seed_sends_the_same_messages() {
     assert_ne!(messages(7), messages(8));
 }
 
-/// Raft assumes that disks keep their data. Servers that lose it and keep their IDs commit a second history.
+/// Raft assumes that disks keep their data. If servers lose their data but keep their IDs, they commit a conflicting
+/// history.
 #[test]
 #[should_panic(expected = "violation of raft/")]
 fn violation_panics_with_its_rule() {

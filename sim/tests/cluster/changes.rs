@@ -1,4 +1,4 @@
-//! Change streams across agents and leaders.
+//! Tests of change streams that move between agents and leaders.
 
 use lictor_core::api::acl::{self, Change, TokenSpec};
 use lictor_core::api::changes::{Batch, EventKind, Position, Request, ResetReason, Selection};
@@ -24,7 +24,7 @@ fn cluster(seed: u64) -> Cluster {
     cluster
 }
 
-/// Advances a stream by a reply, and returns the batch.
+/// Advances a stream past the batch in `reply`, and returns that batch.
 pub(crate) fn accept(stream: &mut Request, reply: Reply) -> Batch {
     let Ok(Response::Changes(read)) = reply else { panic!("no batch: {reply:?}") };
     stream.continue_after(&read.value, SECOND * 10);

@@ -1,4 +1,4 @@
-//! Messages that no correct agent sends. An agent keeps running whatever its peers send.
+//! Tests that an agent keeps running when its peers send invalid or unexpected messages.
 
 use bytes::Bytes;
 use lictor_core::agent::Agent;
@@ -18,7 +18,8 @@ use lictor_sim::cluster::{address, initial_servers, peer_id};
 
 use crate::support::{ClusterExt as _, DONE, SECOND};
 
-/// A server that receives the recorded messages of a real cluster, and invalid ones. Its own messages are discarded.
+/// The server under test. It receives the recorded messages of a real cluster, mixed with invalid messages. Its
+/// outgoing messages are discarded.
 struct Victim {
     agent: Agent,
     dropped: Vec<Malformed>,
@@ -52,7 +53,7 @@ impl Victim {
     }
 }
 
-/// Returns the messages that the second of three servers received.
+/// Records a cluster of three servers, and returns the messages that the second server received.
 fn recorded() -> Vec<(Instant, Envelope)> {
     let mut cluster = Cluster::new(5);
     cluster.record_messages();
@@ -79,7 +80,7 @@ fn damaged(envelope: &Envelope, rng: &mut Rng) -> Option<Envelope> {
 }
 
 #[test]
-fn damaged_messages_of_members_panic_nobody() {
+fn corrupted_messages_do_not_cause_a_panic() {
     let recorded = recorded();
     let mut read = 0;
     for seed in 0..30 {
@@ -98,7 +99,7 @@ fn damaged_messages_of_members_panic_nobody() {
 }
 
 #[test]
-fn unexpected_messages_panic_nobody() {
+fn unexpected_messages_do_not_cause_a_panic() {
     let recorded = recorded();
     let template = &recorded[0].1;
     let mut victim = Victim::new(1);
@@ -127,7 +128,7 @@ fn say(victim: &mut Victim, from: PeerId, body: Body) {
 }
 
 #[test]
-fn agents_obey_only_their_own_clients() {
+fn forwarded_agent_requests_are_dropped() {
     let mut victim = Victim::new(1);
     let forward = |request: Request| {
         Body::Forward(Forward { id: CallId(1), origin: 1, term: Term(0), run: 0, call: Call::new(request) })
@@ -141,7 +142,7 @@ fn agents_obey_only_their_own_clients() {
 }
 
 #[test]
-fn absurd_terms_and_entries_are_not_followed() {
+fn invalid_terms_and_entries_are_dropped() {
     let mut victim = Victim::new(1);
     let raft = |term, kind| Body::Raft(Message { term: Term(term), kind });
     let last = Position { index: Index(9), term: Term(9) };

@@ -1,5 +1,5 @@
-//! Directed tests of whole agents on the simulator's [`Cluster`](lictor_sim::Cluster). They are one binary, because each further
-//! binary would link the engine and the simulator again.
+//! Directed tests of whole agents on the simulator's [`Cluster`](lictor_sim::Cluster). The tests share one binary,
+//! because each additional binary would link the engine and the simulator again.
 
 mod api;
 mod changes;

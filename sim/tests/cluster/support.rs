@@ -1,4 +1,4 @@
-//! Requests and views of a cluster that many tests share.
+//! Helpers that the cluster tests share for building requests and inspecting a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,7 +42,7 @@ pub(crate) fn value(reply: &Reply) -> Option<String> {
     }
 }
 
-/// Shorthands for calls, and views of the leader and of notices.
+/// Helper methods for making calls and for inspecting the leader and the agents' notices.
 pub(crate) trait ClusterExt {
     /// Returns the leader's agent.
     fn leading_agent(&self) -> &Agent;
@@ -56,7 +56,8 @@ pub(crate) trait ClusterExt {
     /// Returns the voters and the non-voters in the leader's configuration.
     fn members(&self) -> (Vec<u64>, Vec<u64>);
 
-    /// Returns the catalog's nodes, each with the status of its serf check and whether it is a server.
+    /// Returns the catalog's nodes. Each value holds the status of the node's serf check, and whether the node is a
+    /// server.
     fn catalog(&self) -> BTreeMap<String, (String, bool)>;
 
     fn last_index(&self) -> Index;
@@ -64,7 +65,7 @@ pub(crate) trait ClusterExt {
     /// Describes the leader's log entries after an index.
     fn log_after(&self, index: Index) -> Vec<String>;
 
-    /// Returns whether there is a leader and its store lacks the session.
+    /// Returns whether there is a leader and the session is absent from the leader's store.
     fn session_is_gone(&self, id: SessionId) -> bool;
 
     /// Returns the number of keys with a lock delay.

@@ -1,4 +1,4 @@
-//! The commands, as users type them.
+//! Tests the `lictor-sim` commands by running them from a shell, as users do.
 
 use std::fs;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::process::Command;
 
 use crate::document;
 
-/// Runs the simulator in a folder. Returns its exit status, and all that it printed.
+/// Runs the simulator in `folder`. Returns its exit status and its combined stdout and stderr.
 pub(crate) fn lictor_sim(folder: &Path, arguments: &str) -> (i32, String) {
     let mut shell = Command::new("sh");
     shell.args(["-c", &format!("\"$0\" {arguments} 2>&1"), env!("CARGO_BIN_EXE_lictor-sim")]);
@@ -14,7 +14,7 @@ pub(crate) fn lictor_sim(folder: &Path, arguments: &str) -> (i32, String) {
     (output.status.code().expect("it exits"), String::from_utf8(output.stdout).expect("it prints text"))
 }
 
-/// Returns a folder that has the plan where a checkout has it.
+/// Returns a temporary folder that contains the example plan at the same path as in the repository.
 fn checkout() -> tempfile::TempDir {
     let folder = tempfile::tempdir().expect("there is room");
     let plans = folder.path().join("docs/plans");
@@ -24,21 +24,21 @@ fn checkout() -> tempfile::TempDir {
     folder
 }
 
-/// Returns the words of a line without their numbers, which any change of the engine may change.
+/// Returns the words of a line, without numbers and time units. Those parts can vary with any change to the engine.
 fn words(line: &str) -> String {
     let words = line.split_whitespace().map(|word| word.replace(|c: char| c.is_ascii_digit() || c == '.', ""));
     words.filter(|word| !["µs", "ms", "s"].contains(&word.trim_end_matches(','))).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
-fn hunt_in_the_documents_prints_what_they_show() {
+fn documented_debugging_session_matches_the_real_output() {
     let (page, folder) = (fs::read_to_string(document("internals/failures.md")).unwrap(), checkout());
     let sessions = page.split("```console").skip(1).filter_map(|rest| rest.split("```").next());
     let steps: Vec<&str> = sessions.flat_map(|session| session.split("\n$ lictor-sim ").skip(1)).collect();
     assert!(steps.len() >= 4, "{steps:?}");
     for step in steps {
         let (arguments, shown) = step.split_once('\n').unwrap_or((step, ""));
-        // On a busy machine, too, shrinking must come to its end.
+        // Shrinking must run to completion even on a busy machine.
         let patience = if arguments.starts_with("shrink") { " --timeout 3600" } else { "" };
         let (status, printed) = lictor_sim(folder.path(), &format!("{arguments}{patience}"));
         assert_eq!(status, i32::from(arguments.starts_with("run")), "{arguments}:\n{printed}");
@@ -54,7 +54,7 @@ fn hunt_in_the_documents_prints_what_they_show() {
 }
 
 #[test]
-fn log_has_what_its_level_and_filters_ask_for() {
+fn log_respects_its_level_and_filters() {
     let folder = checkout();
     let run = |options: &str| {
         let (_, printed) = lictor_sim(folder.path(), &format!("run --plan docs/plans/slow-clock.json {options}"));
@@ -83,7 +83,7 @@ fn log_has_what_its_level_and_filters_ask_for() {
 }
 
 #[test]
-fn mistakes_are_named() {
+fn invalid_arguments_are_reported() {
     let folder = checkout();
     for (arguments, expected) in [
         ("run --seed 1 --host n99", "there is no host n99"),
@@ -107,7 +107,7 @@ fn swarm_prints_its_verdict_first_and_its_counters_on_request() {
 }
 
 #[test]
-fn clock_within_the_promise_passes_and_is_not_shrunk() {
+fn clock_within_the_drift_limit_passes_and_is_not_shrunk() {
     let folder = checkout();
     let plan = fs::read_to_string(document("plans/slow-clock.json")).unwrap();
     fs::write(folder.path().join("sound.json"), plan.replace("-700000", "-50000")).unwrap();

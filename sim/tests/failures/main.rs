@@ -1,4 +1,5 @@
-//! What the simulator does with a failure: the small plan, the story, the picture, the page and the log.
+//! Tests the simulator's tools for investigating a failure: plan shrinking, the story (a text summary), the picture,
+//! the HTML page and the log.
 
 mod commands;
 mod page;
@@ -8,15 +9,15 @@ mod shrink;
 use std::path::{Path, PathBuf};
 
 use lictor_sim::Plan;
-// Resets the signal handling that the tests have inherited, before they start any process.
+// Linking this crate resets the inherited signal handling before the tests start any process.
 use lictor_tests as _;
 
-/// Returns a file of the documents.
+/// Returns the path of a file under `docs/`.
 fn document(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(name)
 }
 
-/// Returns the plan that fails on purpose.
+/// Returns the example plan that is meant to fail. In this plan, a clock runs too slowly.
 fn slow_clock() -> Plan {
     let text = std::fs::read_to_string(document("plans/slow-clock.json")).expect("the plan is there");
     serde_json::from_str(&text).expect("it is a plan")

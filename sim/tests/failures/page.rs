@@ -1,4 +1,4 @@
-//! The story, the picture, and the page in a browser without a network.
+//! Tests the story, the picture and the HTML page of a failure. The page is opened in a browser without network access.
 
 use lictor_core::api::kv::{PutMode, Request as Kv};
 use lictor_core::api::{Request, Response, session};
@@ -13,17 +13,18 @@ use serde_json::json;
 use crate::plans::{LOCKS, explain};
 use crate::slow_clock;
 
-/// Text that would end the page's data and run a script, if it were taken for markup.
+/// An HTML injection payload. Without escaping, this text would end the page's data block and run a script.
 const MARKUP: &str = "</script><!-- <img src=x onerror=\"document.title='broken'\"> & /*data*/ \u{1}";
 
-/// Writes so many lines into the log, and then holds the first put against the next one.
+/// A checker that reports the second successful put as a violation. Before that, the checker writes `lines` lines to
+/// the event log and cites the first put.
 #[derive(Debug)]
-struct Talker {
+struct NoisyChecker {
     lines: usize,
     first: Option<CallId>,
 }
 
-impl Checker for Talker {
+impl Checker for NoisyChecker {
     fn handle_answer(&mut self, world: &mut World, id: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
         if !matches!(
             (&call.call.request, answer),
@@ -38,8 +39,8 @@ impl Checker for Talker {
     }
 }
 
-fn talk(lines: usize) -> Explanation {
-    Explanation::of(Simulation::new(slow_clock()).checker(Talker { lines, first: None }))
+fn explain_with_log_lines(lines: usize) -> Explanation {
+    Explanation::of(Simulation::new(slow_clock()).checker(NoisyChecker { lines, first: None }))
 }
 
 fn open<'a>(browser: &'a Browser, explanation: &Explanation) -> Tab<'a> {
@@ -54,15 +55,15 @@ fn wait_until(tab: &Tab<'_>, condition: &str) {
 }
 
 #[test]
-fn story_has_the_call_that_fails_and_the_one_that_is_cited() {
-    let story = talk(0).story();
+fn story_contains_the_failing_call_and_the_cited_call() {
+    let story = explain_with_log_lines(0).story();
     let puts: Vec<&str> = story.lines().filter(|line| line.contains(": PUT /v1/kv/")).collect();
     assert!(puts.len() == 2 && !puts[0].ends_with("<- violation") && puts[1].ends_with("<- violation"), "{story}");
 }
 
 #[test]
-fn page_of_a_long_run_is_small_and_says_what_it_lacks() {
-    let explanation = talk(30_000);
+fn page_of_a_long_run_is_small_and_says_what_it_omits() {
+    let explanation = explain_with_log_lines(30_000);
     let page = explanation.page("lictor-sim run");
     assert!(page.len() < 3_000_000 && page.contains("Calls are included from"), "{} bytes", page.len());
     assert!(!page.contains("<img") && !explanation.picture().contains("<img"));
@@ -71,7 +72,7 @@ fn page_of_a_long_run_is_small_and_says_what_it_lacks() {
 #[test]
 fn summary_says_how_long_clients_waited() {
     let stats = Simulation::new(slow_clock()).run().stats;
-    // The first election takes an election timeout or two, and the first write waits for it.
+    // The first election takes one or two election timeouts, and the first write waits for it.
     for waited in [stats.longest_without_leader, stats.longest_write] {
         assert!((Duration::from_millis(100)..Duration::from_secs(2)).contains(&waited), "{stats}");
     }
@@ -111,9 +112,9 @@ fn page_opens_at_the_failure_and_can_be_zoomed_and_filtered() {
 }
 
 #[test]
-fn text_of_a_run_stays_text_in_the_page_and_the_picture() {
+fn markup_is_escaped_in_the_page_and_the_picture() {
     let Some(browser) = Browser::start() else { return };
-    let explanation = talk(1);
+    let explanation = explain_with_log_lines(1);
     let tab = open(&browser, &explanation);
     tab.wait_for_text("h1", "</script><!-- <img src=x");
     tab.wait_for_text("#events", "& /*data*/");
@@ -153,7 +154,7 @@ fn page_shows_who_holds_each_lock() {
     tab.assert_sound();
 }
 
-/// Acquires a lock. The client's name, the key and the value are all markup.
+/// A workload that acquires a lock. The client's name, the key and the value all contain HTML markup.
 #[derive(Debug)]
 struct MarkupLocker;
 
@@ -187,7 +188,7 @@ impl Workload for MarkupLocker {
 }
 
 #[test]
-fn keys_and_holders_stay_text() {
+fn markup_in_keys_and_lock_holders_is_escaped() {
     let plan = r#"{ "clients": 0 }"#.parse().unwrap();
     let explanation = Explanation::of(Simulation::new(plan).workload(MarkupLocker));
     let picture = explanation.picture();

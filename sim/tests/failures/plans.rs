@@ -1,4 +1,4 @@
-//! Hand-written plans, as users run them.
+//! Tests hand-written plans by running them as users do.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use lictor_sim::{Plan, Simulation};
 
 use crate::commands::lictor_sim;
 
-/// The first example of docs/guide/plans.md.
+/// The first example in `docs/guide/plans.md`.
 pub(crate) const LOCKS: &str = r#"{ "servers": 3, "scenario": "locks",
   "faults": [{ "at": "2s", "crash": "leader", "for": "5s" }, { "at": "4s", "isolate": "n2" }] }"#;
 
@@ -16,7 +16,7 @@ pub(crate) fn explain(plan: &str) -> Explanation {
 }
 
 #[test]
-fn short_plan_from_windows_runs_like_its_complete_form() {
+fn short_plan_with_bom_and_crlf_runs_like_its_complete_form() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("short.json"), format!("\u{feff}{}\r\n", LOCKS.replace('\n', "\r\n"))).unwrap();
     let (status, log) = lictor_sim(folder.path(), "run --plan short.json -v");
@@ -31,7 +31,7 @@ fn short_plan_from_windows_runs_like_its_complete_form() {
 }
 
 #[test]
-fn every_command_names_the_place_of_a_mistake() {
+fn every_command_reports_the_location_of_a_plan_error() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("typo.json"), LOCKS.replace("leader", "laeder")).unwrap();
     for command in ["run", "explain", "shrink", "plan"] {
@@ -51,7 +51,7 @@ fn saved_plan_with_a_late_fault_runs_with_a_warning() {
 }
 
 #[test]
-fn broken_assumptions_are_named_as_the_cause() {
+fn broken_assumptions_are_reported_as_the_cause() {
     for (plan, expected) in [
         (
             r#"{ "faults": [{ "at": "1s", "drift": "leader", "by": "-70%" }, { "isolate": "leader" }] }"#,

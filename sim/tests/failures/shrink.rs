@@ -1,4 +1,4 @@
-//! Shrinking keeps the verdict, and leaves what is needed for it.
+//! Tests that shrinking preserves the failure, and keeps only the parts of the plan that cause it.
 
 use std::time::Duration;
 
@@ -10,7 +10,8 @@ use lictor_sim::shrink::{Options, Shrunk, is_alike, shrink};
 use lictor_sim::{Answer, CheckOutcome, Checker, OpenCall, Plan, Simulation, World, ensure};
 use proptest::prelude::*;
 
-/// Stands for a bug that needs a fault and a client: it takes a write after a restart for a violation.
+/// A checker that reports any write after a restart as a violation. It imitates a bug that needs both a fault and a
+/// client.
 #[derive(Debug, Default)]
 struct WriteAfterRestart {
     starts: usize,
@@ -28,7 +29,8 @@ impl Checker for WriteAfterRestart {
         Ok(())
     }
 
-    /// Fails otherwise in small clusters, which shrinking must not take for the same.
+    /// Reports a different failure in a single-host cluster. Shrinking must not mistake this failure for the original
+    /// one.
     fn handle_step(&mut self, world: &mut World, _: usize) -> CheckOutcome {
         ensure!(world.host_count() > 1, "one host is no cluster");
         Ok(())
@@ -43,7 +45,8 @@ fn shrunk(plan: &Plan, jobs: usize, time_limit: Option<Duration>) -> Shrunk {
     shrink(plan, Options { jobs, time_limit }, simulate, |_, _| {}).expect("the plan fails")
 }
 
-/// Returns the beginning of a drawn plan with a crash and a writer, and with slow clients, so that it runs quickly.
+/// Returns a shortened random plan, with an added crash and an added writer. The plan's clients are slowed down, so
+/// that the simulation finishes quickly.
 fn failing_plan(seed: u64, scenario: &str, crash_ms: u64) -> Plan {
     let mut plan = (seed..).map(|seed| Plan::draw(seed, scenario)).find(|plan| plan.hosts.len() > 1).expect("some are");
     plan.faults.truncate(4);
@@ -57,7 +60,7 @@ fn failing_plan(seed: u64, scenario: &str, crash_ms: u64) -> Plan {
 }
 
 proptest! {
-    // The same cases each time, so that the test takes the same time.
+    // The fixed seed keeps the cases, and therefore the test's duration, the same in every run.
     #![proptest_config(ProptestConfig { cases: 6, rng_seed: prop::test_runner::RngSeed::Fixed(1), ..Default::default() })]
 
     #[test]
@@ -86,7 +89,7 @@ fn result_does_not_depend_on_the_number_of_jobs() {
 }
 
 #[test]
-fn result_without_time_still_fails() {
+fn result_still_fails_with_a_time_limit_of_zero() {
     let result = shrunk(&failing_plan(1, "kv", 300), 2, Some(Duration::ZERO));
     assert!(!result.is_complete);
     assert_eq!(simulate(result.plan).run().failure, Some(result.failure));

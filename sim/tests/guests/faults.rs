@@ -1,4 +1,4 @@
-//! What each fault looks like to a guest.
+//! Tests how each fault appears to a guest.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use lictor_sim::{Sim, Test};
 
 use crate::{on_each_runtime, plan_with};
 
-/// What a guest has observed, with the time in whole seconds.
+/// The events that a guest has observed, each with its time in whole seconds.
 #[derive(Clone, Default)]
 struct Diary(Arc<Mutex<Vec<(u64, &'static str)>>>);
 
@@ -19,7 +19,7 @@ impl Diary {
     }
 }
 
-/// Writes when it is dropped, which a killed process must not be able to do.
+/// A guard that writes a key when it is dropped. A killed guest must not be able to make that write.
 struct WriteOnDrop(Client);
 
 impl Drop for WriteOnDrop {
@@ -29,7 +29,7 @@ impl Drop for WriteOnDrop {
     }
 }
 
-/// Starts at 0 s, wakes at 10 s, writes once, and reads the value back.
+/// Runs a guest that starts at 0 s, wakes at 10 s, writes once, and reads the value back.
 async fn program(guest: Guest, diary: Diary) {
     let client = guest.client();
     let _guard = WriteOnDrop(client.clone());
@@ -45,7 +45,7 @@ async fn program(guest: Guest, diary: Diary) {
     std::future::pending::<()>().await;
 }
 
-/// Runs the program with one fault at 8 s, and compares its diary.
+/// Runs `program` with one fault at 8 s, and asserts that its diary equals `expected`.
 #[track_caller]
 fn assert_diary(action: Action, ms: u64, expected: &[(u64, &str)]) {
     let fault = GuestFault::new(8_000, Target::Guest("app-1".to_owned()), action, ms);
@@ -73,7 +73,7 @@ fn pause_ends_with_the_fault_phase() {
 
 #[test]
 fn paused_reader_acts_on_the_old_response() {
-    // The pause is longer than the timeout of a request, and the guest does not wait between the read and the write.
+    // The pause is longer than the request timeout, and the guest does not wait between the read and the write.
     let fault = GuestFault::new(0, Target::Reader, Action::Pause, 40_000);
     for test in on_each_runtime(Test::servers(1).replay(plan_with(50, &[fault]))) {
         let setup = |sim: &mut Sim| {
@@ -98,7 +98,7 @@ fn killed_guest_starts_from_the_beginning() {
 }
 
 #[test]
-fn dropped_reply_belongs_to_an_applied_write() {
+fn write_is_applied_although_its_reply_is_dropped() {
     assert_diary(Action::DropReply, 0, &[(0, "started"), (10, "woke"), (10, "unknown")]);
 }
 
@@ -125,7 +125,7 @@ fn cut_off_guest_runs_but_reaches_no_agent() {
 }
 
 #[test]
-fn guest_that_never_waits_is_reported() {
+fn guest_that_never_yields_is_reported() {
     let setup = |sim: &mut Sim| {
         sim.guests("app", 1, |_| {
             std::future::poll_fn(|context| {

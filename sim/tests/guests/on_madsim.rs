@@ -1,4 +1,4 @@
-//! Guests that use madsim's own API and plain hyper.
+//! Tests guests that use madsim's API and hyper directly.
 
 use std::collections::HashSet;
 use std::error::Error;
@@ -17,7 +17,8 @@ use crate::plan_with;
 
 type Outcome = Result<(), Box<dyn Error + Send + Sync>>;
 
-/// Writes the time on one connection, with an element of a `HashSet` in the flags.
+/// Writes the elapsed time to a key every second, over a single connection. The key's flags are set to the first
+/// element of a `HashSet`, so they depend on the set's iteration order.
 async fn plain_hyper(guest: Guest) -> Outcome {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(guest.connect().await?)).await?;
     madsim::task::spawn(connection);
@@ -35,7 +36,7 @@ async fn plain_hyper(guest: Guest) -> Outcome {
 }
 
 #[test]
-fn plain_hyper_reaches_the_agent_and_runs_repeat() {
+fn plain_hyper_reaches_the_agent_and_is_deterministic() {
     let setup = |sim: &mut Sim| {
         sim.guests_with("app", 1, plain_hyper);
         sim.keeps_changing("time");

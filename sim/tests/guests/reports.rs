@@ -1,4 +1,4 @@
-//! Finding, shrinking, explaining and replaying failures.
+//! Tests finding, shrinking, explaining and replaying failures of guest programs.
 
 use std::time::Duration;
 
@@ -62,7 +62,7 @@ fn shrunk_plan_has_one_pause_and_the_story_has_the_real_values() {
 }
 
 #[test]
-fn fenced_worker_passes_and_runs_repeat() {
+fn fenced_worker_passes_and_is_deterministic() {
     for test in on_each_runtime(Test::servers(3).seeds(0..2).fault_phase(Duration::from_secs(60)).check_determinism()) {
         test.try_run(fenced).unwrap();
     }
@@ -100,7 +100,8 @@ fn guests_use_client_agents_and_access_control() {
 fn custom_checks_see_every_change() {
     let setup = |sim: &mut Sim| {
         sim.guests("app", 1, |client: Client| async move {
-            // Binary values may repeat, although they look like the values of the simulator's own clients.
+            // A guest may write the same binary value twice, even though the value looks like those of the simulator's
+            // built-in clients.
             client.kv().put("key", 7_u64.to_le_bytes()).await?;
             client.kv().put("key", 7_u64.to_le_bytes()).await?;
             client.kv().delete_tree("k").await

@@ -1,4 +1,4 @@
-//! The workers of docs/guide/test-your-program.md behave as the page says.
+//! Tests that the workers in `docs/guide/test-your-program.md` behave as the guide says.
 
 use std::path::Path;
 
@@ -6,7 +6,8 @@ use lictor_tests::require;
 
 use crate::{has_py_consul, source, start};
 
-/// Runs the seeds that begin with a pause before a write and with errors.
+/// Checks that the faulty worker fails and the fixed worker passes. Seed 0 begins with a pause before a write, and seed
+/// 1 begins with errors.
 fn check_workers(faulty: &[&str], fixed: &[&str]) {
     let run = |seeds, worker: &[&str]| {
         let options = [
@@ -48,7 +49,7 @@ fn rust_workers() {
 }
 
 #[test]
-fn page_shows_the_workers_as_they_are() {
+fn guide_shows_the_current_worker_sources() {
     let page = std::fs::read_to_string(source("../docs/guide/test-your-program.md")).unwrap();
     for file in ["faulty.py", "fixed.py", "faulty.rs", "fixed.rs"] {
         let worker = std::fs::read_to_string(source(&format!("examples/workers/{file}"))).unwrap();

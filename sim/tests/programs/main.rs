@@ -1,7 +1,7 @@
-//! `lictor-sim test` and `lictor-sim serve`, with real processes in real time.
+//! Tests `lictor-sim test` and `lictor-sim serve` with real processes in real time.
 //!
-//! Runs mostly wait, so each test starts all its commands before it waits for the first. `.ci/programs` runs the correct
-//! workers under many more seeds.
+//! A run spends most of its time waiting, so each test starts all its commands before it waits for any of them.
+//! `.ci/programs` runs the correct workers with many more seeds.
 
 mod guide;
 mod processes;
@@ -15,13 +15,13 @@ use std::process::{Child, Command, Stdio};
 use lictor_tests::require;
 use tempfile::TempDir;
 
-/// A command that runs in an empty folder.
+/// A running command and the temporary folder that it runs in.
 struct Running {
     child: Option<Child>,
     folder: TempDir,
 }
 
-/// A command that has ended.
+/// A command that has exited.
 struct Finished {
     status: Option<i32>,
     out: String,
@@ -31,7 +31,8 @@ struct Finished {
     _running: Running,
 }
 
-/// Starts `lictor-sim` in an empty folder. The folder has `plan.json` if `plan` is not empty.
+/// Starts `lictor-sim` in a new temporary folder. If `plan` is not empty, first writes the plan to `plan.json` in that
+/// folder.
 fn start(plan: &str, arguments: &[&str]) -> Running {
     let folder = tempfile::tempdir().unwrap();
     if !plan.is_empty() {
@@ -42,7 +43,7 @@ fn start(plan: &str, arguments: &[&str]) -> Running {
     Running { child: Some(command.spawn().unwrap()), folder }
 }
 
-/// Starts `lictor-sim test` with a plan of these faults.
+/// Starts `lictor-sim test` with a plan that consists of `faults`.
 fn start_plan(faults: &str, arguments: &[&str]) -> Running {
     start(&format!(r#"{{ "faults": [{faults}] }}"#), &[&["test", "--plan", "plan.json"], arguments].concat())
 }
@@ -90,7 +91,7 @@ impl Finished {
     }
 }
 
-/// Returns the path of a file of this crate.
+/// Returns the absolute path of a file in this crate.
 fn source(file: &str) -> String {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(file).to_str().unwrap().to_owned()
 }

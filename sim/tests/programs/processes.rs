@@ -1,4 +1,4 @@
-//! Programs that do not start, hide their children, or flood their output and their connections.
+//! Tests programs that do not start, hide their child processes, or flood their output or their connections.
 
 use std::path::Path;
 
@@ -17,11 +17,11 @@ fn program_that_cannot_be_tested_gives_status_2() {
     let cases = [
         (vec!["--", "./missing"], "did not start: cannot run \"./missing\""),
         (vec!["--", "sh", "-c", "echo no such module; exit 3"], "| no such module"),
-        (vec!["--", "true"], "exited with status 0 without calling its agent"),
-        (vec!["--patience=1s", "--", "sleep", "1000"], "did not call its agent"),
+        (vec!["--", "true"], "exited with status 0 without sending a request to its agent"),
+        (vec!["--patience=1s", "--", "sleep", "1000"], "sent no request to its agent"),
         (vec!["--acts=typo", "--", "sh", "-c", &idle], "no line of output matched --acts"),
-        (vec!["--fenced=typo", "--", "sh", "-c", &idle], "no run wrote a key"),
-        (vec!["--check=./missing", "--", "sh", "-c", &idle], "--check could not be run"),
+        (vec!["--fenced=typo", "--", "sh", "-c", &idle], "no run wrote to any key"),
+        (vec!["--check=./missing", "--", "sh", "-c", &idle], "--check command could not be run"),
     ];
     let runs: Vec<_> = cases.iter().map(|(arguments, text)| (start_plan("", arguments), text)).collect();
     for (run, text) in runs {
@@ -75,7 +75,7 @@ fn floods_end_with_a_verdict() {
         (format!("while True: {put}"), 2, "exceeded the limit of 16 MiB"),
     ];
     let run = |(code, status, text): &(String, i32, &'static str)| {
-        // The runs that do not pass end by themselves.
+        // Runs that do not pass end early, so their long duration costs no time.
         let plan = format!(r#"{{ "copies": 1, "duration": "{}" }}"#, if *status == 0 { "1s" } else { "2m" });
         (
             start(&plan, &["test", "--plan=plan.json", "--", "python3", "-c", &format!("{prelude}{code}")]),

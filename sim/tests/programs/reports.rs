@@ -1,4 +1,4 @@
-//! The user's check, and the output of a program in each report.
+//! Tests the user's `--check` command, and how a program's output appears in each report format.
 
 use std::process::Command;
 
@@ -25,7 +25,7 @@ fn check_sees_the_cluster_and_the_folder_of_its_run() {
 }
 
 #[test]
-fn output_stays_text_in_every_report() {
+fn program_output_is_escaped_in_every_report() {
     if !require_program("curl") || !require_program("python3") {
         return;
     }

@@ -1,8 +1,8 @@
-//! For each rule, a faulty worker is caught, and its correct twin passes the same fault.
+//! Tests that each rule catches a faulty worker, and that the correct version of the worker survives the same fault.
 
 use crate::{has_library, has_py_consul, source, start, start_plan};
 
-/// Each rule, with a fault that exposes the worker that breaks it.
+/// The rules, each paired with a fault. The fault exposes a worker that violates the rule.
 const CASES: [(&str, &str); 6] = [
     ("two-leaders", r#"{ "invalidate": "holder" }"#),
     ("unfenced-write", r#"{ "pause": "holder", "on": "write" }"#),
@@ -37,7 +37,8 @@ fn faults_last_long_enough_for_subtle_bugs() {
         return;
     }
     let worker = source("tests/programs/subjects/worker.py");
-    // The holder acts for as long as its requests fail, and is caught only if it stays cut off for longer than its TTL.
+    // The lock holder keeps acting while its requests fail. The rule catches the holder only if it stays cut off for
+    // longer than its session's TTL.
     let options = ["--acts=^acting", "--", "python3", &worker, "acts-after-errors", "1"];
     start_plan(r#"{ "cut-off": "holder" }"#, &options).finish().expect(1, "FAILED two-leaders: ");
 }
@@ -50,7 +51,7 @@ fn workers_on_npm_consul() {
 }
 
 #[test]
-fn failure_is_shrunk_to_the_fault_that_it_needs_and_comes_back() {
+fn failure_is_shrunk_to_the_necessary_fault_and_reproduces() {
     if !has_py_consul() {
         return;
     }
@@ -67,7 +68,7 @@ fn failure_is_shrunk_to_the_fault_that_it_needs_and_comes_back() {
         "stuck-watch",
     ];
     let failed = start("", &options).finish();
-    failed.expect(1, "FAILED stuck-watch: copy 1 ").expect(1, "needs 1 of 2 faults, and came back in 3 of 3 runs");
+    failed.expect(1, "FAILED stuck-watch: copy 1 ").expect(1, "needs 1 of 2 faults, and was reproduced in 3 of 3 runs");
     let replay = failed.out.lines().find_map(|line| line.strip_prefix("Replay: ")).unwrap();
     let again = std::process::Command::new("sh").args(["-c", replay]).current_dir(&failed.folder).output().unwrap();
     assert_eq!(again.status.code(), Some(1), "{again:?}");

@@ -1,4 +1,4 @@
-//! A cluster for manual work.
+//! Tests `lictor-sim serve`, which runs a simulated cluster for manual testing.
 
 use std::io::{BufRead as _, BufReader};
 use std::net::SocketAddr;

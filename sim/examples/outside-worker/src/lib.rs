@@ -1,13 +1,14 @@
-//! A worker that increments a counter while it holds a lock, with and without a fence.
+//! Two versions of a worker that increments a counter while it holds a lock. Only one version uses fencing.
 
 use std::error::Error;
 use std::time::Duration;
 
 use lictor_client::{Client, Op};
 
-/// Increments the counter once per second while it holds the lock.
+/// Increments the counter once per second while holding the lock.
 ///
-/// This has a bug: if the process is paused after the check, it writes an old count after losing the lock.
+/// This function has a bug: if the process is paused after the `is_lost` check, it writes an old count after losing the
+/// lock.
 pub async fn worker(client: Client) -> Result<(), Box<dyn Error + Send + Sync>> {
     loop {
         let guard = client.lock("jobs/leader").acquire().await?;
@@ -19,7 +20,7 @@ pub async fn worker(client: Client) -> Result<(), Box<dyn Error + Send + Sync>> 
     }
 }
 
-/// Does the same work, but the servers apply each write only if the worker still holds the lock.
+/// Increments the counter like `worker`, but the servers apply each write only if the worker still holds the lock.
 pub async fn fenced_worker(client: Client) -> Result<(), Box<dyn Error + Send + Sync>> {
     loop {
         let guard = client.lock("jobs/leader").acquire().await?;

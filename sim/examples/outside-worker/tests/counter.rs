@@ -1,4 +1,5 @@
-//! Run these with `cargo test --release`. Add `-- --nocapture` to see the story of the bug.
+//! Simulation tests of the two workers. Run them with `cargo test --release`, and add `-- --nocapture` to see the
+//! events that lead to the bug.
 
 use lictor_sim::Test;
 

@@ -1,7 +1,12 @@
-//! The permissions that a change needs, derived from the rows before and after it. The request plays no part.
+//! Derives the permissions that a change requires. This module compares the rows before and after the change, and does
+//! not examine the request itself.
 //!
-//! A cascade needs nothing of its own: the rows of a deleted node, the checks of a deleted service, the sessions of a
-//! changed check, and the keys and queries of a session that has ended.
+//! Cascading changes require no additional permissions. These are changes to:
+//!
+//! - the rows of a deleted node;
+//! - the checks of a deleted service;
+//! - the sessions that depend on a changed check;
+//! - the keys and prepared queries of an ended session.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,10 +17,10 @@ use lictor_core::store::{Contents, Store};
 
 use super::rights::Need;
 
-/// Text that hostile clients put into what they write to an agent.
+/// A marker for data from hostile clients. These clients include it in the data that they write to an agent.
 pub(crate) const LOCAL_MARK: &str = "written by an intruder";
 
-/// Returns the rows that differ between two tables, each as it was and as it is.
+/// Returns the old and new version of each row that differs between two tables.
 fn differences<'a, T: PartialEq, K: Ord>(
     before: &'a [T],
     after: &'a [T],
@@ -32,10 +37,10 @@ fn path(node: &str, id: &str) -> (String, String) {
     (node.to_lowercase(), id.to_lowercase())
 }
 
-/// Returns the permissions that the step from one state to another needs.
+/// Returns the permissions required to change the store from `before` to `after`.
 pub(super) fn of_change(before: &Store, after: &Store) -> Vec<Need> {
     let (mut old, mut new) = (before.contents(), after.contents());
-    // A node's modify index moves with its services and checks.
+    // Ignore a node's modify index, because it also changes when the node's services or checks change.
     old.nodes.iter_mut().chain(&mut new.nodes).for_each(|node| node.modify_index = Index(0));
     let mut change = Change { old: &old, new: &new, needs: Vec::new() };
     let removed_nodes = change.nodes();
@@ -60,7 +65,7 @@ pub(super) fn of_change(before: &Store, after: &Store) -> Vec<Need> {
     needs
 }
 
-/// Two states of the store, and the needs that were found so far.
+/// Two states of the store, and the required permissions collected so far.
 struct Change<'a> {
     old: &'a Contents,
     new: &'a Contents,
@@ -68,7 +73,7 @@ struct Change<'a> {
 }
 
 impl Change<'_> {
-    /// Adds the needs of nodes, and returns the names of those that were removed.
+    /// Adds the permissions required for node changes, and returns the names of the removed nodes.
     fn nodes(&mut self) -> BTreeSet<String> {
         let mut removed = BTreeSet::new();
         let key = |node: &Node| (node.name.to_lowercase(), node.create_index);
@@ -80,7 +85,7 @@ impl Change<'_> {
         removed
     }
 
-    /// Adds the needs of services, and returns the paths of those that were removed.
+    /// Adds the permissions required for service changes, and returns the paths of the removed services.
     fn services(&mut self) -> BTreeSet<(String, String)> {
         let mut removed = BTreeSet::new();
         for (was, is) in
@@ -96,10 +101,10 @@ impl Change<'_> {
         removed
     }
 
-    /// Adds the needs of checks, and returns the paths of all that changed.
+    /// Adds the permissions required for check changes, and returns the paths of the changed checks.
     fn checks(&mut self, removed_services: &BTreeSet<(String, String)>) -> BTreeSet<(String, String)> {
         let mut changed = BTreeSet::new();
-        // A check lists the tags of its service, which are no part of its row.
+        // A check lists its service's tags, but they are not part of the check's stored row.
         let stored = |checks: &[Check]| -> Vec<Check> {
             checks.iter().map(|check| Check { service_tags: Vec::new(), ..check.clone() }).collect()
         };
@@ -118,7 +123,7 @@ impl Change<'_> {
         changed
     }
 
-    /// Adds the needs of sessions, and returns the IDs of those that ended.
+    /// Adds the permissions required for session changes, and returns the IDs of the ended sessions.
     fn sessions(&mut self, nodes: &BTreeSet<String>, checks: &BTreeSet<(String, String)>) -> BTreeSet<String> {
         let mut ended = BTreeSet::new();
         for (was, is) in differences(&self.old.sessions, &self.new.sessions, |row| row.id) {
@@ -147,7 +152,8 @@ impl Change<'_> {
             if is.is_none() && was.is_some_and(|row| ended_sessions.contains(&row.session)) {
                 continue;
             }
-            // A query that loses its name can be reached only by its ID, and takes no name from anybody.
+            // If a query's name is removed, the query is reachable only by its ID. There is then no new name that
+            // requires a permission.
             let named = is.filter(|row| was.is_none() || !row.name.is_empty());
             let rows = was.into_iter().chain(named);
             self.needs.extend(rows.map(|row| Need::write(format!("query {} changed", row.id), "query", &row.name)));
@@ -155,7 +161,8 @@ impl Change<'_> {
     }
 }
 
-/// Returns the need for the owner of a check. A check keeps the old name of a service that was renamed.
+/// Returns the permission required to write a check. The token needs write access to the node or service that owns the
+/// check. The checks of a renamed service keep the old service name, so access to either name is accepted.
 fn owner(check: &Check, verb: &str, state: &Contents) -> Need {
     let what = format!("check {:?} on {:?} {verb}", check.id, check.node);
     if check.service_id.is_empty() {
@@ -166,19 +173,19 @@ fn owner(check: &Check, verb: &str, state: &Contents) -> Need {
     service.into_iter().fold(need, |need, service| need.or("service", &service.name))
 }
 
-/// A service or check of an agent, without the parts that the agent changes by itself.
+/// A service or check that is registered on an agent. Fields that the agent updates automatically are omitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LocalRow {
     kind: &'static str,
     id: String,
-    /// The ID of the owning service; empty for a check of the node.
+    /// The ID of the owning service, or empty for a node check.
     service_id: String,
-    /// The name of the owning service; empty for a check of the node.
+    /// The name of the owning service, or empty for a node check.
     service: String,
     text: String,
 }
 
-/// Returns the rows of an agent.
+/// Returns the services and checks registered on an agent.
 pub(super) fn local_rows(local: &Registrations) -> Vec<LocalRow> {
     let services = local.services().map(|row| LocalRow {
         kind: "service",
@@ -197,12 +204,14 @@ pub(super) fn local_rows(local: &Registrations) -> Vec<LocalRow> {
     services.chain(checks).collect()
 }
 
-/// Removes from `before` the rows that disappeared because the agent reaped the service with the ID `service`.
+/// Removes the rows of a reaped service from `before`, if they are missing from `after`. A service is reaped when the
+/// agent deregisters it automatically. `service` is the service's ID.
 pub(super) fn forget_reaped(before: &mut Vec<LocalRow>, after: &[LocalRow], service: &str) {
     before.retain(|row| row.service_id != service || after.iter().any(|is| (is.kind, &is.id) == (row.kind, &row.id)));
 }
 
-/// Returns the permissions that a change of the rows of the agent `node` needs.
+/// Returns the permissions required to change an agent's registrations from `before` to `after`. `node` is the agent's
+/// node name.
 pub(super) fn of_local_change(node: &str, before: &[LocalRow], after: &[LocalRow]) -> Vec<Need> {
     let changed = differences(before, after, |row| (row.kind, &row.id));
     let need = |row: &LocalRow| {
@@ -232,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn reaping_excuses_only_the_removed_rows_of_its_service() {
+    fn reaping_exempts_only_the_removed_rows_of_the_reaped_service() {
         let row = |kind, id: &str, service: &str| LocalRow {
             kind,
             id: id.to_owned(),
@@ -250,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_needs_the_old_and_the_new_owner_but_a_cascade_does_not() {
+    fn change_requires_access_to_old_and_new_owner_but_cascade_does_not() {
         let mut before = Store::default();
         before.apply(Index(1), registration("pay", "up"));
         let is_allowed = |rules: &str, command: Command| {

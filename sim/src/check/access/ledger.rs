@@ -1,5 +1,5 @@
-//! What all datacenters of a run share about access control: the history of the tokens in the primary datacenter, and the
-//! calls of the hostile clients.
+//! The access control state that all datacenters in a run share. It holds the history of the primary datacenter's
+//! tokens, and the calls of the hostile clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -11,56 +11,59 @@ use lictor_core::time::{Duration, Instant};
 
 use super::rights::Rights;
 
-/// Text that begins the mark of an [`Attempt`].
+/// The prefix of a marker string. Each marker identifies an [`Attempt`] in requests and log entries.
 const MARK: &str = "attempt-";
 
-/// Number of digits in a mark.
+/// Number of digits in a marker.
 const MARK_DIGITS: usize = 7;
 
-/// Margin for the drift of a clock between two observations.
+/// The tolerance for clock drift between two observations.
 const CLOCK_MARGIN: Duration = Duration::from_secs(1);
 
-/// A call of a hostile client.
+/// A call from a hostile client.
 #[derive(Clone, Debug)]
 pub(crate) struct Attempt {
-    /// The secret; empty for no token.
+    /// The token's secret, or empty if the call has no token.
     pub(crate) token: String,
     pub(crate) invoked: Instant,
-    /// The log entry that carries the attempt's mark.
+    /// The index of the log entry that carries the attempt's marker.
     pub(super) entered: Option<Index>,
     pub(super) was_refused: bool,
 }
 
-/// A token as it was for a while.
+/// One version of a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Version {
     rights: Rights,
-    /// The time of day at which it expires.
+    /// The wall-clock time at which the token expires.
     expires: Option<Duration>,
-    /// The only datacenter in which it is valid.
+    /// For a local token, the only datacenter in which it is valid.
     local_to: Option<String>,
 }
 
-/// The shared knowledge. All indexes are those of the primary datacenter's log.
+/// The access control state shared by all datacenters. All indexes refer to the primary datacenter's log.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    /// The versions of each token by secret, each from an index on. `None` stands for a deletion.
+    /// The version history of each token, keyed by its secret. Each version is paired with the index at which it took
+    /// effect. `None` marks a deletion.
     versions: BTreeMap<String, Vec<(Index, Option<Version>)>>,
     /// The names of the policies and roles that exist.
     names: BTreeSet<String>,
-    /// The entries that changed tokens, with the times of their commits.
+    /// The commit time and index of each entry that changed tokens.
     changes: Vec<(Instant, Index)>,
-    /// The lowest index that a running server of the primary datacenter had applied, each from a time on.
+    /// The progress of the slowest running server in the primary datacenter. A time and an index are added whenever the
+    /// lowest applied index changes.
     lowest_applied: Vec<(Instant, Index)>,
-    /// The end of the latest pause or stall of any agent.
+    /// The time at which the latest pause or stall ends, across all agents.
     frozen_until: Instant,
-    /// The lowest time of day at which any agent's clock would have put the start of the run.
+    /// The wall-clock time at the start of the run, according to the slowest agent clock.
     slowest_clock: Option<Duration>,
     pub(crate) attempts: Vec<Attempt>,
 }
 
 impl Ledger {
-    /// Returns the text that the next attempt puts into its request, so that its log entry can be recognized.
+    /// Returns the marker string for the next attempt. The attempt includes the marker in its request, so that the
+    /// checker can recognize the resulting log entry.
     pub(crate) fn next_mark(&self) -> String {
         format!("{MARK}{:0MARK_DIGITS$}", self.attempts.len())
     }
@@ -71,17 +74,17 @@ impl Ledger {
         self.attempts.len() - 1
     }
 
-    /// Returns whether a token exists now.
+    /// Returns whether a token with this secret currently exists.
     pub(crate) fn has_token(&self, secret: &str) -> bool {
         self.versions.get(secret).and_then(|versions| versions.last()).is_some_and(|(_, version)| version.is_some())
     }
 
-    /// Returns whether a policy or role of this name exists now.
+    /// Returns whether a policy or role with this name currently exists.
     pub(crate) fn has_named(&self, name: &str) -> bool {
         self.names.contains(name)
     }
 
-    /// Records the tokens after an entry that may have changed them.
+    /// Records the current tokens. Called after each log entry that may have changed them.
     pub(super) fn record_tokens(&mut self, now: Instant, index: Index, contents: &Contents) {
         self.changes.push((now, index));
         let policies = contents.policies.iter().map(|policy| policy.name.clone());
@@ -114,29 +117,35 @@ impl Ledger {
         self.slowest_clock = Some(self.slowest_clock.map_or(start, |slowest| slowest.min(start)));
     }
 
-    /// Returns the lowest time of day that any agent's clock can have shown at a time.
+    /// Returns the wall-clock time of the slowest agent clock at the simulated time `at`. No agent can have seen an
+    /// earlier time.
     pub(crate) fn earliest_time_of_day(&self, at: Instant) -> Duration {
         self.slowest_clock.unwrap_or_default() + at.since(Instant::ZERO)
     }
 
-    /// Returns the index of the last change of tokens that was committed before a time.
+    /// Returns the index of the last token change committed before `time`.
     pub(super) fn committed_before(&self, time: Instant) -> Index {
         self.changes.iter().rev().find(|(at, _)| *at < time).map_or(Index(0), |(_, index)| *index)
     }
 
-    /// Returns the oldest state that any server of the primary datacenter had from a time on.
+    /// Returns the lowest applied index of any server in the primary datacenter, over the period from `time` until now.
     pub(super) fn oldest_applied_since(&self, time: Instant) -> Index {
         let first = self.lowest_applied.partition_point(|(at, _)| *at < time).saturating_sub(1);
         self.lowest_applied[first..].iter().map(|(_, index)| *index).min().unwrap_or_default()
     }
 
-    /// Returns whether any agent stood still at or after a time. It may then act on a message of any age.
+    /// Returns whether any agent was paused or stalled at or after `time`. Such an agent may act on arbitrarily old
+    /// messages.
     pub(super) fn was_frozen_since(&self, time: Instant) -> bool {
         self.frozen_until >= time
     }
 
-    /// Returns the rights of each version of a token that existed at or after the index `oldest`, is valid in a
-    /// datacenter, and had not expired by every clock at the time `since`.
+    /// Returns the permissions of a token's versions. Includes only the versions that may have been in effect, which
+    /// are those that meet all of these conditions:
+    ///
+    /// - It existed at or after the index `oldest`.
+    /// - It is valid in `datacenter`.
+    /// - At the time `since`, it had not yet expired according to at least one clock.
     pub(super) fn rights_of(&self, secret: &str, datacenter: &str, oldest: Index, since: Instant) -> Vec<Rights> {
         if secret.is_empty() {
             return vec![Rights::NONE];
@@ -153,7 +162,8 @@ impl Ledger {
     }
 }
 
-/// Returns the number of the newest attempt whose mark is in these bytes. A request may repeat a stored row with an older mark.
+/// Searches `bytes` for attempt markers, and returns the number of the newest attempt. `bytes` can also contain older
+/// markers, because a request may copy a stored row.
 pub(super) fn marked_attempt(bytes: &[u8]) -> Option<usize> {
     let marks = bytes.windows(MARK.len() + MARK_DIGITS).filter(|window| window[0] == MARK.as_bytes()[0]);
     marks.filter_map(|window| std::str::from_utf8(window.strip_prefix(MARK.as_bytes())?).ok()?.parse().ok()).max()
@@ -167,7 +177,8 @@ fn version_of(token: &Token, contents: &Contents) -> Version {
     Version { rights, expires: details.expires, local_to: details.local_to }
 }
 
-/// Appends the rules of policies, roles and service identities. Only agents have node identities, and their calls are not judged.
+/// Appends the rules granted by policies, roles and service identities. Node identities are omitted, because only
+/// agents have them and agents' calls are not checked.
 fn add_rules(grants: &Grants, contents: &Contents, rules: &mut String) {
     for policy in contents.policies.iter().filter(|policy| grants.policies.iter().any(|link| link.id == policy.id)) {
         let _ = writeln!(rules, "{}", policy.rules.text);
@@ -186,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_mark_identifies_an_entry() {
+    fn newest_marker_identifies_an_entry() {
         let mut ledger = Ledger::default();
         let first = ledger.next_mark();
         ledger.add_attempt("", Instant::ZERO);
@@ -195,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_token_counts_only_for_older_states() {
+    fn deleted_token_is_valid_only_in_older_states() {
         let mut ledger = Ledger::default();
         let token = Token { id: "t".to_owned(), kind: Kind::Management, ..Token::default() };
         ledger.record_tokens(Instant::ZERO, Index(3), &Contents { tokens: vec![token], ..Contents::default() });

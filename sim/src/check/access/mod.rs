@@ -1,15 +1,16 @@
-//! Access control, judged by effect. The checker shares no code with the engine's authorization.
+//! Checks access control by examining the effects of calls. The checker shares no code with the engine's authorization.
 //!
-//! For each call of a hostile client, one version of its token that may have counted must allow:
+//! A token can change while a call is in progress. For each call from a hostile client, the checker considers all token
+//! versions that may have been in effect. At least one version must allow access to:
 //!
 //! - every row that the call changed, in the store or in an agent ([`effects`]);
 //! - every row in the reply ([`replies`]).
 //!
-//! A refused call, and a call whose token may write nothing, never enters the log.
+//! A denied call must never enter the log. The same applies to a call whose token has no write permissions.
 //!
-//! The checker applies the committed log to a store of its own, to see the rows before and after each entry. It recognizes
-//! the entry of a call by a mark in the request. A deletion has no room for a mark, so its entry is recognized by its
-//! command, unless another call has asked for the same deletion at the same time.
+//! The checker applies the committed log to its own store, so that it can compare the rows before and after each entry.
+//! A marker in each request identifies the call's log entry. A deletion cannot carry a marker, so the checker matches
+//! its entry by the command instead. This is possible only if no concurrent call requested the same deletion.
 
 mod effects;
 mod ledger;
@@ -43,43 +44,45 @@ use crate::{require, violation};
 pub use settings::{AccessPlan, DownPolicy};
 pub(crate) use settings::{EXTERNAL, TENANT};
 
-/// Time between the commit of an entry and its effect on the leader.
+/// The time allowed for the leader to apply an entry after the entry is committed.
 const APPLY_SLACK: Duration = Duration::from_millis(50);
 
-/// Longest time for which the answer about a token is on its way, while no agent stands still.
+/// Maximum time that a token lookup can be in flight, provided that no agent is paused.
 const RESOLVE_SLACK: Duration = Duration::from_secs(8);
 
-/// Where the rights of a token come from.
+/// The source of a token's permissions, as seen by an agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Source {
     /// The store of the primary datacenter's leader.
     Leader,
-    /// The store of any server there.
+    /// The store of any server in the primary datacenter.
     AnyServer,
-    /// The same, for a request that another datacenter forwards there. Local tokens and policies count as they do in the primary.
+    /// The store of any server in the primary datacenter. This applies to a request that another datacenter has
+    /// forwarded. Local tokens and policies are evaluated as in the primary datacenter.
     Forwarded,
     /// A cache or a replica.
-    Remembered,
+    CacheOrReplica,
 }
 
 /// The store after a committed entry.
 #[derive(Debug)]
 struct State {
     committed: Instant,
-    /// The entry's command, if it is a deletion without a mark.
+    /// The entry's command, if it is a deletion. Deletions carry no marker, so they are recognized by their command.
     deletion: Option<Command>,
     store: Store,
 }
 
-/// A call that asks for a deletion.
+/// A call that requests a deletion.
 #[derive(Debug)]
 struct Deletion {
     command: Command,
-    /// The time of its reply. Without one it may take effect at any time.
+    /// The time of the reply. If there has been no reply, the deletion may still take effect at any time.
     settled: Option<Instant>,
 }
 
-/// A change of an agent's rows while a hostile client's write was the only one open on that agent.
+/// A change to an agent's registrations that a hostile client must have caused. That client's write was the only one in
+/// progress on the agent.
 #[derive(Debug)]
 struct LocalChange {
     host: usize,
@@ -87,13 +90,13 @@ struct LocalChange {
     after: Vec<LocalRow>,
     request: Request,
     token: String,
-    /// The rights that may have counted for `token`.
+    /// The permission sets that may have been in effect for `token`.
     rights: Vec<Rights>,
 }
 
 impl LocalChange {
     /// Checks that the token allows the change.
-    fn judge(self, world: &World) -> CheckOutcome {
+    fn check_authorized(self, world: &World) -> CheckOutcome {
         let Self { host, before, after, request, token, rights } = self;
         let needs = effects::of_local_change(&world.hosts[host].config.name, &before, &after);
         any_allows(&rights, &needs).map_err(|why| {
@@ -107,20 +110,23 @@ impl LocalChange {
     }
 }
 
-/// Checks the calls of the hostile client of one datacenter.
+/// A checker for the hostile client's calls in one datacenter.
 #[derive(Debug)]
 pub(crate) struct AccessControl {
     plan: AccessPlan,
     /// The empty store, and the store after each command.
     states: Vec<State>,
     deletions: BTreeMap<CallId, Deletion>,
-    /// The names and IDs of prepared queries that have a token of their own, with that token.
+    /// The tokens stored in prepared queries, by query name and ID.
     query_tokens: BTreeMap<String, String>,
-    /// The rows of each agent that has an open write of a hostile client.
+    /// The registered services and checks of each watched agent. An agent is watched while a hostile client has a write
+    /// in progress on it.
     watched: BTreeMap<usize, Vec<LocalRow>>,
-    /// The changes of the current step. They are judged after its outputs, which name the services that the agent reaped by itself.
+    /// The registration changes of the current step. They are checked only once the step's outputs are known, because
+    /// the outputs show which services the agent deregistered automatically.
     local_changes: Vec<LocalChange>,
-    /// The run of each agent in which a client gave up a write to it. That write may take effect at any time.
+    /// The agents on which a client has abandoned a write. Maps the agent's host to its process generation (start
+    /// count). Such a write may take effect at any time.
     abandoned: BTreeMap<usize, u64>,
 }
 
@@ -137,15 +143,16 @@ impl AccessControl {
         }
     }
 
-    /// Returns the rights that may have counted for a token from a time on.
+    /// Returns every permission set that may have been in effect for `token` at or after `since`.
     fn candidates(&self, world: &World, token: &str, source: Source, since: Instant) -> Vec<Rights> {
         let ledger = world.record.shared.lock::<Ledger>();
         let oldest = match source {
             Source::Leader => ledger.committed_before(earlier(since, APPLY_SLACK)),
             Source::AnyServer | Source::Forwarded => ledger.oldest_applied_since(earlier(since, APPLY_SLACK)),
-            Source::Remembered => {
+            Source::CacheOrReplica => {
                 let asked = earlier(since, self.plan.token_ttl() + RESOLVE_SLACK);
-                // The other policies extend an answer for as long as an outage lasts. The drill checks them.
+                // Down policies other than `deny` keep using a cached token for as long as an outage lasts. The access
+                // control drill checks those policies.
                 let is_bounded = self.plan.down_policy == DownPolicy::Deny && !ledger.was_frozen_since(asked);
                 if is_bounded { ledger.oldest_applied_since(asked) } else { Index(0) }
             }
@@ -153,13 +160,13 @@ impl AccessControl {
         let config = &world.hosts[0].config;
         let datacenter = config.acl.datacenter.as_ref().filter(|_| source == Source::Forwarded);
         let mut rights = ledger.rights_of(token, datacenter.unwrap_or(&config.datacenter), oldest, since);
-        if source == Source::Remembered && self.plan.down_policy == DownPolicy::Allow {
+        if source == Source::CacheOrReplica && self.plan.down_policy == DownPolicy::Allow {
             rights.push(Rights::ALL_BUT_ACL);
         }
         rights
     }
 
-    /// Applies the entries that were committed since the last call, and judges those with a mark.
+    /// Applies the newly committed log entries, and checks each entry that carries an attempt's marker.
     fn follow_log(&mut self, world: &mut World) -> CheckOutcome {
         for (index, bytes) in world.record.take_commands() {
             let command = Command::decode(&bytes, Protocol::NEWEST).map_err(|why| {
@@ -185,7 +192,7 @@ impl AccessControl {
                     attempt.entered = Some(index);
                     attempt.clone()
                 };
-                self.judge_entry(world, &attempt, self.states.len() - 1, &command)?;
+                self.check_entry(world, &attempt, self.states.len() - 1, &command)?;
             }
             if matches!(command, Command::Register(_) | Command::RegisterKeepingNode(_) | Command::Deregister(_)) {
                 self.check_serf_health(world, &command)?;
@@ -194,7 +201,8 @@ impl AccessControl {
         Ok(())
     }
 
-    /// Checks that an agent's `serfHealth` stays with its node. A hostile client could make the agent itself remove it.
+    /// Checks that a node never loses its `serfHealth` check. A hostile client could try to trick the agent itself into
+    /// removing that check.
     fn check_serf_health(&self, world: &World, command: &Command) -> CheckOutcome {
         let [.., before, after] = &self.states[..] else { return Ok(()) };
         for node in world.hosts.iter().map(|host| &host.config.name).filter(|node| after.store.node(node).is_some()) {
@@ -209,8 +217,9 @@ impl AccessControl {
         Ok(())
     }
 
-    /// Judges the entry of an attempt, which has led to the state at `position`.
-    fn judge_entry(&self, world: &World, attempt: &Attempt, position: usize, command: &Command) -> CheckOutcome {
+    /// Checks that a hostile client's call was authorized to write a log entry. `position` identifies the state that
+    /// the entry produced.
+    fn check_entry(&self, world: &World, attempt: &Attempt, position: usize, command: &Command) -> CheckOutcome {
         let index = self.states[position].store.index();
         let blame = |why: &str| format!("log entry {index} (`{command}`), submitted {}: {why}", holder(&attempt.token));
         require!(
@@ -220,7 +229,7 @@ impl AccessControl {
             "{}",
             blame("the request was denied, but it was written to the log")
         );
-        let source = if world.is_primary() { Source::Leader } else { Source::Remembered };
+        let source = if world.is_primary() { Source::Leader } else { Source::CacheOrReplica };
         let mut rights = self.candidates(world, &attempt.token, source, attempt.invoked);
         rights.retain(Rights::writes_anything);
         require!(
@@ -236,8 +245,9 @@ impl AccessControl {
         })
     }
 
-    /// Judges the entries of a hostile deletion that has been answered, unless they could be those of another call.
-    fn judge_deletion(&self, world: &World, id: CallId, attempt: &Attempt) -> CheckOutcome {
+    /// Checks the log entries of a deletion that a hostile client requested. Runs once the reply has arrived. The check
+    /// is skipped if the entries could belong to another call.
+    fn check_deletion(&self, world: &World, id: CallId, attempt: &Attempt) -> CheckOutcome {
         let Some(Deletion { command, .. }) = self.deletions.get(&id) else { return Ok(()) };
         let overlaps =
             |other: &Deletion| other.command == *command && other.settled.is_none_or(|at| at >= attempt.invoked);
@@ -247,16 +257,24 @@ impl AccessControl {
         {
             return Ok(());
         }
+        // A job's coordinator may destroy its session from another datacenter, whose open calls are not visible here.
+        let has_remote_rival = |position: usize| {
+            let Command::DestroySession { id, .. } = command else { return false };
+            let session = self.states[position - 1].store.session(*id);
+            world.plan.datacenter.is_some() && session.is_none_or(|session| session.name.starts_with("Remote Exec"))
+        };
         let first = self.states.partition_point(|state| state.committed <= attempt.invoked);
         (first..self.states.len())
-            .filter(|position| self.states[*position].deletion.as_ref() == Some(command))
-            .try_for_each(|position| self.judge_entry(world, attempt, position, command))
+            .filter(|position| {
+                self.states[*position].deletion.as_ref() == Some(command) && !has_remote_rival(*position)
+            })
+            .try_for_each(|position| self.check_entry(world, attempt, position, command))
     }
 
-    /// Judges what a reply shows.
-    fn judge_reply(&self, world: &World, call: &OpenCall, attempt: &Attempt, reply: &Reply) -> CheckOutcome {
+    /// Checks that the token may read everything that a reply reveals.
+    fn check_reply(&self, world: &World, call: &OpenCall, attempt: &Attempt, reply: &Reply) -> CheckOutcome {
         let (request, config) = (&call.call.request, &world.hosts[call.host].config);
-        let source = source_of(request, world.is_primary(), config.server && call.abroad.is_none());
+        let source = source_of(request, world.is_primary(), config.server && call.remote.is_none());
         let response = match reply {
             Ok(response) => response,
             Err(error) => {
@@ -266,7 +284,7 @@ impl AccessControl {
         };
         // After a failover, another datacenter has filtered the result, with its own token cache and down policy.
         let has_failed_over = matches!(response, Response::Executed(read) if read.value.failovers > 0);
-        let source = if has_failed_over { Source::Remembered } else { source };
+        let source = if has_failed_over { Source::CacheOrReplica } else { source };
         let keys: Vec<String> = match response {
             Response::KvKeys(_) => {
                 world.record.model.all_keys().map(|key| String::from_utf8_lossy(key).into()).collect()
@@ -274,13 +292,14 @@ impl AccessControl {
             _ => Vec::new(),
         };
         let shown = Shown::of(response, Context { request, token: &attempt.token, agent: &config.name, keys: &keys });
-        // The rows that the call has written itself are newer than its authorization.
+        // Only a read's rows show when its token was checked. The rows in the reply to a write are newer than the
+        // write's authorization.
         let newest = if request.read_options().is_some() { shown.newest } else { Index(0) };
         let state = self.states.get(self.states.partition_point(|state| state.store.visible_index() < newest));
         let since = state.map_or(attempt.invoked, |state| state.committed.max(attempt.invoked));
         let mut rights = self.candidates(world, &attempt.token, source, since);
         let source = match request {
-            Request::Cached(_) => Source::Remembered,
+            Request::Cached(_) => Source::CacheOrReplica,
             _ => source,
         };
         if let Request::Prepared(prepared::Request::Execute { name, .. }) = request.unwrapped()
@@ -294,7 +313,7 @@ impl AccessControl {
         any_allows(&rights, &shown.needs)
     }
 
-    /// Records a change of an agent's rows, if no client but a hostile one can have caused it.
+    /// Records a change to an agent's registrations, if a hostile client's write is the only possible cause.
     fn follow_agent(&mut self, world: &World, host: usize) {
         let (Some(before), Some(agent)) = (self.watched.remove(&host), world.agent(host)) else { return };
         let after = effects::local_rows(agent.local());
@@ -317,7 +336,8 @@ impl AccessControl {
         }
     }
 
-    /// Records what bounds the age of an agent's knowledge about tokens: its clock, its pauses and the lag of servers.
+    /// Records the agent's clock, the agent's pauses and the servers' lag. Together, these limit how stale the agent's
+    /// token data can be.
     fn observe(world: &World, host: usize) {
         let (now, mut ledger) = (world.now(), world.record.shared.lock::<Ledger>());
         let target = &world.hosts[host];
@@ -353,7 +373,7 @@ impl Checker for AccessControl {
     }
 
     fn handle_notice(&mut self, _: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
-        // `HealthChecks` verifies that the service was due.
+        // `HealthChecks` verifies that the service was due to be reaped.
         if let Notice::Local(RegistrationEvent::Reaped { service, .. }) = notice {
             for change in self.local_changes.iter_mut().filter(|change| change.host == host) {
                 effects::forget_reaped(&mut change.before, &change.after, service);
@@ -364,7 +384,7 @@ impl Checker for AccessControl {
 
     fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         Self::observe(world, host);
-        self.local_changes.drain(..).try_for_each(|change| change.judge(world))
+        self.local_changes.drain(..).try_for_each(|change| change.check_authorized(world))
     }
 
     fn handle_call(&mut self, world: &mut World, id: CallId, call: &OpenCall) -> CheckOutcome {
@@ -400,8 +420,8 @@ impl Checker for AccessControl {
                 "the request was denied, but it was written to the log as entry {index}"
             );
         }
-        self.judge_deletion(world, id, &attempt)?;
-        self.judge_reply(world, call, &attempt, reply)
+        self.check_deletion(world, id, &attempt)?;
+        self.check_reply(world, call, &attempt, reply)
     }
 }
 
@@ -415,7 +435,7 @@ pub(crate) fn is_refusal(reply: &Reply) -> bool {
     }
 }
 
-/// Checks that one of the candidates meets all needs.
+/// Checks that at least one candidate permission set satisfies all of `needs`.
 fn any_allows(candidates: &[Rights], needs: &[Need]) -> CheckOutcome {
     let Some(first) = needs.first() else { return Ok(()) };
     let unmet: Option<Vec<&Need>> = candidates.iter().map(|rights| rights.first_unmet(needs)).collect();
@@ -426,7 +446,8 @@ fn any_allows(candidates: &[Rights], needs: &[Need]) -> CheckOutcome {
     }
 }
 
-/// Checks that an error names the tenant's service or node only if the caller has named it or may read it.
+/// Checks that an error text does not leak the name of the tenant's service or node. The name is allowed only if the
+/// request contained it, or if the token may read that object.
 fn check_error_text(text: &str, request: &Request, candidates: &[Rights]) -> CheckOutcome {
     if !text.contains(TENANT) || format!("{request:?}").to_lowercase().contains(TENANT) {
         return Ok(());
@@ -439,24 +460,24 @@ fn check_error_text(text: &str, request: &Request, candidates: &[Rights]) -> Che
     any_allows(candidates, &[need])
 }
 
-/// Returns where the rights for a request come from, by the promises of the guide.
+/// Returns the source of the permissions for a request, as documented in the guide.
 fn source_of(request: &Request, is_primary: bool, at_server: bool) -> Source {
     let is_stale = request.read_options().is_some_and(|read| read.consistency == Consistency::Stale);
     match request {
         Request::Acl(acl::Request::Permit(_) | acl::Request::Hold(_) | acl::Request::Replication) if !is_primary => {
-            Source::Remembered
+            Source::CacheOrReplica
         }
-        Request::Acl(request) if !is_primary && is_about_auth_methods(request) => Source::Remembered,
+        Request::Acl(request) if !is_primary && is_about_auth_methods(request) => Source::CacheOrReplica,
         Request::Acl(_) if !is_primary => Source::Forwarded,
-        _ if !is_primary => Source::Remembered,
-        _ if is_about_agent(request) && !at_server => Source::Remembered,
+        _ if !is_primary => Source::CacheOrReplica,
+        _ if is_about_agent(request) && !at_server => Source::CacheOrReplica,
         _ if is_about_agent(request) || is_stale => Source::AnyServer,
         Request::Event(_) | Request::Keyring(_) | Request::Acl(acl::Request::Permit(_)) => Source::AnyServer,
         _ => Source::Leader,
     }
 }
 
-/// Returns whether a request is about auth methods or binding rules, which each datacenter serves by itself.
+/// Returns whether a request concerns auth methods or binding rules, which each datacenter handles locally.
 fn is_about_auth_methods(request: &acl::Request) -> bool {
     use acl::Query::{AuthMethod, AuthMethods, BindingRule, BindingRules};
     match request {
@@ -468,7 +489,7 @@ fn is_about_auth_methods(request: &acl::Request) -> bool {
     }
 }
 
-/// Returns whether the agent that is asked answers a request by itself.
+/// Returns whether the agent that receives the request answers it locally.
 pub(crate) fn is_about_agent(request: &Request) -> bool {
     matches!(
         request,
@@ -485,7 +506,8 @@ fn is_local_write(call: &OpenCall) -> bool {
     matches!(&call.call.request, Request::Agent(request) if !request.is_read())
 }
 
-/// Returns the attempt that a command belongs to. The pieces of an archive contain the marks of old attempts.
+/// Returns the number of the attempt that produced a command. Ignores archive chunks, which contain the markers of old
+/// attempts.
 fn attempt_of(command: &Command, bytes: &Bytes) -> Option<usize> {
     match command {
         Command::Restore { step: Step::Piece { bytes, .. }, .. } if bytes.len() > 16 => None,
@@ -503,7 +525,8 @@ fn is_deletion(command: &Command) -> bool {
     )
 }
 
-/// Returns the command of a request that has no room for a mark.
+/// Returns the log command for a deletion request, or `None` for any other request. Deletions cannot carry a marker, so
+/// they are recognized by this command.
 fn deletion_of(request: &Request) -> Option<Command> {
     Some(match request {
         Request::Kv(kv::Request::Delete { key, cas }) => {

@@ -1,5 +1,7 @@
-//! The permissions that a successful reply needs: read access to every row in it, and the permission for an action that
-//! changes no row. Both matches are exhaustive, so a new request or response does not compile without a decision.
+//! Derives the permissions that a successful reply requires. The caller needs read access to every row in the reply.
+//! Some requests perform an action without changing any row. The caller then also needs permission for that action.
+//!
+//! The matches on requests and responses are exhaustive, so a new variant does not compile until it is handled here.
 
 use lictor_core::api::acl::{self, Permission, Records};
 use lictor_core::api::activity::Subject;
@@ -14,31 +16,32 @@ use lictor_core::id::Index;
 
 use super::rights::Need;
 
-/// What a reply has in place of a secret.
+/// The placeholder that replaces a secret in a reply.
 const REDACTED: &str = "<hidden>";
 
-/// What a reply shows.
+/// The permissions required to see a reply.
 #[derive(Debug, Default)]
 pub(super) struct Shown {
     pub(super) needs: Vec<Need>,
-    /// The highest modify index of any row. The token was checked after that entry had been committed.
+    /// The highest modify index of any row in the reply. The token must have been checked after the entry at that index
+    /// was committed.
     pub(super) newest: Index,
 }
 
-/// What is known about a call besides its reply.
+/// Information about a call, other than its reply.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Context<'a> {
     pub(super) request: &'a Request,
-    /// The caller's secret.
+    /// The secret of the caller's token.
     pub(super) token: &'a str,
-    /// The name of the agent that was asked.
+    /// The name of the agent that received the call.
     pub(super) agent: &'a str,
     /// All keys that ever existed.
     pub(super) keys: &'a [String],
 }
 
 impl Shown {
-    /// Returns what a response shows.
+    /// Collects the permissions required to see a response.
     pub(super) fn of(response: &Response, context: Context<'_>) -> Self {
         let mut shown = Self::default();
         shown.needs.extend(action(context.request, response, context.agent));
@@ -87,7 +90,7 @@ impl Shown {
             Response::LocalChecks(checks) => checks.iter().for_each(|check| self.local_check(check)),
             Response::LocalHealth(services) => services.iter().for_each(|(service, checks)| {
                 self.read("service", &service.name);
-                // A check of the node counts for the service's health. Only its texts belong to the node.
+                // Node checks affect the service's health. Only their output and notes require access to the node.
                 let is_blank =
                     |check: &Check| check.service_id.is_empty() && check.output.len() + check.notes.len() == 0;
                 let foreign = checks.iter().filter(|check| check.service_id != service.id && !is_blank(check));
@@ -132,7 +135,7 @@ impl Shown {
             | Response::SnapshotPiece(_)
             | Response::TokenSet { .. }
             | Response::AclChanges(_) => self.secret(),
-            // These show no row. The request's action or its log entry is judged instead.
+            // These responses reveal no rows. The request's action or its log entry is checked instead.
             Response::Done(_)
             | Response::Joined(_)
             | Response::Fired(_)
@@ -141,7 +144,7 @@ impl Shown {
             | Response::Inbox(_)
             | Response::Collected(_)
             | Response::CaughtUpAt(_) => {}
-            // These are public.
+            // These responses require no permissions.
             Response::Leader(_)
             | Response::Peers(_)
             | Response::Datacenters(_)
@@ -168,7 +171,7 @@ impl Shown {
         self.row("key", &String::from_utf8_lossy(&entry.key), entry.modify_index);
     }
 
-    /// Adds the keys and accessors in a result of key history.
+    /// Adds the permissions for the keys and accessors in a key history result.
     fn history(&mut self, answer: &Answer) {
         let mut key = |key: &[u8]| self.read("key", &String::from_utf8_lossy(key));
         match answer {
@@ -188,7 +191,7 @@ impl Shown {
         }
     }
 
-    /// Adds a name from a listing of keys. A folder may be shown if any key in it may.
+    /// Adds the permission for a name in a key listing. A folder is visible if any key in it is readable.
     fn listed_key(&mut self, key: &[u8], context: Context<'_>) {
         let name = String::from_utf8_lossy(key);
         let separator = match context.request {
@@ -239,7 +242,7 @@ impl Shown {
         self.row("session", &session.node, session.create_index);
     }
 
-    /// Adds a prepared query. The ID of a query without a name is its only protection.
+    /// Adds the permissions for a prepared query. An unnamed query is protected only by the secrecy of its ID.
     fn query(&mut self, query: &Query) {
         if !query.name.is_empty() {
             self.row("query", &query.name, query.modify_index);
@@ -249,7 +252,7 @@ impl Shown {
         }
     }
 
-    /// Adds a token. Every caller may read its own.
+    /// Adds the permission for a token. Every caller may read its own token.
     fn token(&mut self, token: &acl::Token, context: Context<'_>) {
         let own = if context.token.is_empty() { acl::ANONYMOUS } else { context.token };
         match token.id.as_str() {
@@ -260,7 +263,8 @@ impl Shown {
     }
 }
 
-/// Returns the permission for what a successful request has done outside of the rows of the store and of the agent.
+/// Returns the permission required for the side effect of a successful request. This does not cover row changes in the
+/// store or on the agent.
 fn action(request: &Request, response: &Response, agent: &str) -> Option<Need> {
     let what = "the request succeeded";
     let write = |resource, name: &str| Some(Need::write(what, resource, name));

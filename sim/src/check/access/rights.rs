@@ -1,8 +1,9 @@
-//! What a token allows, by the rules of the guide. The parser reads only the rules that the simulator writes: one per line.
+//! A reference implementation of ACL rule evaluation, as documented in the guide. The parser supports only the format
+//! that the simulator writes, with one rule per line.
 
 use std::fmt;
 
-/// Access that a rule grants, or that an operation needs.
+/// The access level that a rule grants or an operation requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Level {
     Deny,
@@ -10,7 +11,7 @@ enum Level {
     Write,
 }
 
-/// A rule. Resources without names, such as `operator`, have an empty name.
+/// An ACL rule. For resources without names, such as `operator`, `name` is empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Rule {
     resource: String,
@@ -38,19 +39,20 @@ impl Rule {
     }
 }
 
-/// Returns a name as rules compare it. Letter case counts only in keys and events.
+/// Normalizes a name for comparison with rules. Only key and event names are case-sensitive.
 fn canonical(resource: &str, name: &str) -> String {
     if matches!(resource, "key" | "event") { name.to_owned() } else { name.to_lowercase() }
 }
 
-/// The rights of one version of a token, under default deny.
+/// The permissions of one version of a token. The default policy is `deny`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rights(Kind);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Kind {
     Management,
-    /// The down policy `allow`.
+    /// Permission for everything except ACL management. The down policy `allow` grants this when a token cannot be
+    /// resolved.
     AllButAcl,
     Rules(Vec<Rule>),
 }
@@ -60,12 +62,13 @@ impl Rights {
     pub(crate) const ALL_BUT_ACL: Self = Self(Kind::AllButAcl);
     pub(crate) const NONE: Self = Self(Kind::Rules(Vec::new()));
 
-    /// Returns the rights that these rules grant together.
+    /// Parses rules and returns their combined permissions.
     pub(crate) fn parse(rules: &str) -> Self {
         Self(Kind::Rules(rules.lines().filter_map(Rule::parse).collect()))
     }
 
-    /// Returns the access to an object. An exact name beats all prefixes, and a longer prefix beats a shorter one.
+    /// Returns the access level for an object. An exact match takes precedence over any prefix match. Among prefix
+    /// matches, the longest prefix wins.
     fn level(&self, resource: &str, name: &str) -> Level {
         let rules = match &self.0 {
             Kind::AllButAcl if resource == "acl" => return Level::Deny,
@@ -80,7 +83,7 @@ impl Rights {
         rules.iter().filter(applies).max_by_key(rank).map_or(Level::Deny, |rule| rule.level)
     }
 
-    /// Returns whether any object at all may be written.
+    /// Returns whether these permissions allow any write.
     pub(crate) fn writes_anything(&self) -> bool {
         match &self.0 {
             Kind::Management | Kind::AllButAcl => true,
@@ -88,20 +91,20 @@ impl Rights {
         }
     }
 
-    /// Returns the first need that these rights do not meet.
+    /// Returns the first of `needs` that these permissions do not satisfy.
     pub(crate) fn first_unmet<'a>(&self, needs: &'a [Need]) -> Option<&'a Need> {
         let is_met = |need: &Need| need.any_of.iter().any(|(resource, name)| self.level(resource, name) >= need.level);
         needs.iter().find(|need| !is_met(need))
     }
 }
 
-/// The permission that one row or one action needs.
+/// A permission required for one row or action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Need {
-    /// What happened, for the report.
+    /// Description of the access, for the failure report.
     what: String,
     level: Level,
-    /// Resources with their names. Access to one of them is enough.
+    /// Pairs of resource type and name. Access to any one of them is sufficient.
     any_of: Vec<(&'static str, String)>,
 }
 
@@ -114,7 +117,7 @@ impl Need {
         Self { level: Level::Write, ..Self::read(what, resource, name) }
     }
 
-    /// Adds another object whose permission is enough.
+    /// Adds an alternative object. Access to that object also satisfies this requirement.
     pub(crate) fn or(mut self, resource: &'static str, name: &str) -> Self {
         self.any_of.push((resource, name.to_owned()));
         self
@@ -134,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_most_specific_rule_decides() {
+    fn most_specific_rule_takes_precedence() {
         let rights = Rights::parse(
             "key_prefix \"a\" { policy = \"write\" }\nkey_prefix \"a/\" { policy = \"deny\" }\n\
              key \"a/b\" { policy = \"read\" }\nservice \"Web\" { policy = \"write\" }\noperator = \"read\"",

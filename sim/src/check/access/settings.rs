@@ -1,47 +1,47 @@
-//! The settings and names on which the workloads of access control and their checker agree.
+//! Settings and names shared by the access control workloads and their checker.
 
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::plan::{ACCESS_KEY, Plan};
 
-/// The name of the tenant's service, and part of the names of its other objects.
+/// The name of the tenant's service, which also appears in the names of the tenant's other objects.
 pub(crate) const TENANT: &str = "payroll";
 
-/// The prefix of the nodes that belong to no agent.
+/// The name prefix of external nodes, which have no agent.
 pub(crate) const EXTERNAL: &str = "ext-";
 
-/// The settings of access control. All datacenters of a plan have the same.
+/// The access control settings, which must be the same in all datacenters of a plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct AccessPlan {
-    /// `acl.token_ttl`.
+    /// The value of `acl.token_ttl`, in milliseconds.
     pub token_ttl_ms: u64,
-    /// `acl.down_policy`.
+    /// The value of `acl.down_policy`.
     pub down_policy: DownPolicy,
     /// Whether secondary datacenters replicate the tokens.
     pub replicates: bool,
-    /// Whether tokens have rules of their own, as in Consul 0.7, instead of policies and identities.
+    /// Whether tokens contain their rules directly, as in Consul 0.7, instead of using policies and identities.
     pub legacy_tokens: bool,
-    /// Range of the pause between two calls of the hostile client.
+    /// Minimum and maximum pause between two calls from the hostile client.
     pub pause_ms: (u64, u64),
 }
 
-/// What an agent does with a token that no server can resolve.
+/// How an agent handles a token when no server can resolve it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum DownPolicy {
-    /// Allows everything but the management of tokens.
+    /// Allows everything except token management.
     Allow,
-    /// Allows nothing.
+    /// Denies all requests.
     Deny,
-    /// Uses the replica, or else the last answer.
+    /// Uses the replicated token if there is one, or otherwise the last cached result.
     ExtendCache,
 }
 
 impl AccessPlan {
-    /// Returns the settings in a plan, if it has access control.
+    /// Returns a plan's access control settings, or `None` if it does not use access control.
     pub(crate) fn of(plan: &Plan) -> Result<Option<Self>, String> {
         let settings = plan.workloads.get(ACCESS_KEY).filter(|settings| !settings.is_null());
         settings

@@ -1,7 +1,7 @@
-//! The timeout of a command: SIGTERM when the timeout expires, and SIGKILL five seconds after SIGTERM.
+//! Checks that a command receives SIGTERM when its timeout expires, and SIGKILL five seconds later.
 //!
-//! All times are on the clock of the command's host. An agent is late only if it has taken steps after a signal was
-//! due, so pauses, stalls and clock drift need no tolerance.
+//! All times use the clock of the command's host. An agent counts as late only if it has run a step after the signal
+//! became due. The check therefore needs no tolerance for pauses, stalls or clock drift.
 
 use lictor_core::exec::child::Signal;
 use lictor_core::time::{Duration, Instant};
@@ -29,7 +29,7 @@ impl Deadline {
         Self { run, expires, next: Some((Signal::Terminate, expires)), due_at_step: None }
     }
 
-    /// Records a signal. Returns whether it is the first SIGTERM, and comes after the timeout has expired.
+    /// Records a signal. Returns `true` if the signal is the first SIGTERM and the command's timeout has expired.
     pub(crate) fn handle_signal(&mut self, now: Instant, signal: Signal) -> bool {
         let is_first = signal == Signal::Terminate && matches!(self.next, Some((Signal::Terminate, _)));
         if is_first {
@@ -47,7 +47,8 @@ impl Deadline {
             *self.due_at_step.get_or_insert(steps) == steps,
             "exec/timeout-ends-command",
             [Host(host)],
-            "the command of job {} is still running on {} without the signal {signal:?}, which was due {:?} ago",
+            "the command of job {} is still running on {} and has not received the signal {signal:?}, which should \
+             have been sent {:?} ago",
             self.run.job,
             self.run.node,
             now.since(due)

@@ -1,4 +1,5 @@
-//! What the user of a job asked for, and where the job may therefore run.
+//! Records the options with which a user submitted a job. Checks that the job runs only on the agents that those
+//! options allow.
 
 use std::collections::BTreeSet;
 
@@ -9,25 +10,25 @@ use super::Run;
 use crate::check::CheckOutcome;
 use crate::require;
 
-/// The node filter of jobs that address only some nodes.
+/// The node filter for jobs that target only some nodes.
 pub(crate) const SOME_NODES: &str = "n[1-3]";
-/// The parameter of every named command. Its value is the number of the job.
+/// The parameter that every named command takes. Its value is the job number.
 pub(crate) const PARAMETER: &str = "job";
 
-/// Returns the arguments of a named command for a value of [`PARAMETER`].
+/// Returns the arguments of the named command when its [`PARAMETER`] is set to `value`.
 pub(crate) fn args_of(name: &str, value: &str) -> Vec<String> {
     vec!["run".to_owned(), name.to_owned(), format!("--job={value}")]
 }
 
-/// Returns the number of the job in the arguments of a named command.
+/// Extracts the job number from the arguments of a named command.
 pub(super) fn job_in(args: &[String]) -> Option<u64> {
     args.last()?.strip_prefix("--job=")?.parse().ok()
 }
 
-/// What the user of a job asked for. The default is a shell command for all nodes.
+/// The options with which a user submitted a job. The default is a shell command for all nodes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Intent {
-    /// The name of the command, unless it is a shell command.
+    /// The name of the command, or `None` for a shell command.
     pub(crate) name: Option<&'static str>,
     /// Whether the user's token lacks the permission for the command.
     pub(crate) is_forbidden: bool,
@@ -35,14 +36,15 @@ pub(crate) struct Intent {
     pub(crate) has_invalid_params: bool,
     /// Whether the job has the node filter [`SOME_NODES`].
     pub(crate) is_for_some_nodes: bool,
-    /// The nodes that the coordinator has started so far, if it addresses nodes by name.
+    /// The nodes on which the coordinator has started the job so far. This is set only if the coordinator targets nodes
+    /// by name.
     pub(crate) started: Option<BTreeSet<String>>,
     pub(crate) timeout: Option<Duration>,
-    /// In a health-gated rollout, the number of nodes that may be unhealthy at once.
+    /// The maximum number of nodes that may be unhealthy at the same time. Set only for a health-gated rollout.
     pub(crate) max_unhealthy: Option<usize>,
 }
 
-/// The commands that the configuration of an agent accepts.
+/// The commands that an agent's configuration allows.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Accepted {
     pub(crate) names: &'static [&'static str],
@@ -56,14 +58,14 @@ impl Intent {
         !is_known || self.has_invalid_params || self.is_forbidden
     }
 
-    /// Checks that an agent may start `order` for this job.
+    /// Checks that an agent is allowed to start a command for this job. `order` is the command that the agent starts.
     pub(crate) fn check_start(&self, run: &Run, order: &CommandSpec, accepted: Accepted) -> CheckOutcome {
         let Run { job, node } = run;
         require!(
             !self.is_forbidden,
             "exec/command-granted",
             [Subject::name(node)],
-            "{node} ran {order:?}, although the token of job {job} is not granted that command"
+            "{node} ran {order:?}, although the token of job {job} has no permission to run that command"
         );
         require!(
             !self.is_rejected_by(accepted),
@@ -86,7 +88,7 @@ impl Intent {
             matches && self.started.as_ref().is_none_or(|started| started.contains(node)),
             "exec/runs-where-addressed",
             [Subject::name(node)],
-            "{node} ran job {job}, although the job's user has not addressed that node: {self:?}"
+            "{node} ran job {job}, although the job's submitter has not asked that node to run it: {self:?}"
         );
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! The true health of the service that rollouts restart. An instance is down from the start of a command until some
-//! time after the command has ended, whatever its health check has reported so far.
+//! Tracks the actual health of a service while rollouts restart it. An instance goes down when a command starts, and
+//! recovers some time after the command ends. The results of the instance's health check are ignored.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,13 @@ use super::Run;
 use crate::check::CheckOutcome;
 use crate::require;
 
-/// The outages that commands have caused, each with its host and its end.
+/// The outages caused by commands, each with its host and end time.
 #[derive(Debug, Default)]
 pub(crate) struct Outages(BTreeMap<Run, (usize, Instant)>);
 
 impl Outages {
-    /// Records that a command takes the instance on `host` down. Checks that its job keeps within `allowed` outages.
+    /// Records that a command takes down the instance on `host`. Checks that the job has at most `allowed` concurrent
+    /// outages.
     pub(crate) fn begin(&mut self, now: Instant, run: &Run, host: usize, allowed: usize) -> CheckOutcome {
         self.0.retain(|_, (_, until)| *until > now);
         self.0.insert(run.clone(), (host, Instant::NEVER));
@@ -30,7 +31,7 @@ impl Outages {
         Ok(())
     }
 
-    /// Sets the time at which the instance recovers from a command that has ended.
+    /// Sets the instance's recovery time. Called once the command has ended.
     pub(crate) fn end_at(&mut self, run: &Run, at: Instant) {
         if let Some((_, until)) = self.0.get_mut(run) {
             *until = at;
@@ -42,7 +43,7 @@ impl Outages {
         self.0.values().any(|(other, until)| *other == host && *until > now)
     }
 
-    /// Checks that an instance has recovered from a command that is reported as successful.
+    /// Checks that the instance has recovered by the time its command is reported as successful.
     pub(crate) fn check_success(&self, now: Instant, run: &Run) -> CheckOutcome {
         require!(
             self.0.get(run).is_none_or(|(_, until)| *until <= now),

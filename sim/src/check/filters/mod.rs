@@ -1,4 +1,5 @@
-//! Checks filtered, cached and bounded-stale reads against a [model] that follows the committed log.
+//! Checks filtered reads, cached reads and reads with `?max_stale`. The expected results come from a [model] that
+//! follows the committed log.
 //!
 //! | rule | guarantee |
 //! |---|---|
@@ -28,16 +29,18 @@ use crate::violation::{Subject, Violation};
 use crate::{require, violation};
 use model::{History, Query, Serials};
 
-/// Key in a node's metadata that holds the serial number of its last write.
+/// The node metadata key that holds the serial number of the node's last write.
 pub(crate) const SERIAL: &str = "serial";
 
-/// Running time in which a server must wake a query that depends on its cache or on resolving a token.
+/// The deadline for waking a query that depends on the cache or on token resolution. The deadline counts only the
+/// server's running time.
 const WAKE_WITHIN: Duration = Duration::from_secs(3);
 
-/// Longest gap between two steps of a host that counts as running time. A longer gap may be a pause.
+/// The maximum running time that is counted between two steps of a host. A longer gap may mean that the host was
+/// paused.
 const LONGEST_GAP: Duration = Duration::from_millis(200);
 
-/// A read as its client intends it.
+/// The parameters of a client's read.
 #[derive(Clone, Debug)]
 pub(crate) struct Read {
     pub(crate) query: Query,
@@ -56,7 +59,7 @@ pub(crate) struct Shown {
     pub(crate) is_from_leader: bool,
 }
 
-/// A read that has not ended.
+/// A read that is in progress.
 #[derive(Debug)]
 struct Open {
     read: Read,
@@ -64,16 +67,19 @@ struct Open {
     line: String,
     /// Index of the last write that was acknowledged before the read began.
     floor: Index,
-    /// State of the query, if it is blocked on a server that answers it from its own store.
+    /// The state of the query while it is blocked. Set only if the query is blocked on a server that answers from its
+    /// own store.
     blocked: Option<Blocked>,
 }
 
 #[derive(Debug)]
 struct Blocked {
     host: usize,
-    /// Whether the query blocked at a current index. It is `None` until the server's first step with the query.
+    /// Whether the query's index was current when the query blocked. This is `None` until the server has run a step
+    /// with the query.
     was_current: Option<bool>,
-    /// The server's last step, and its running time since the result has changed.
+    /// Two values for timing a late wake-up. The first is the time of the server's last step. The second is the
+    /// server's running time since the query's result changed.
     overdue: Option<(Instant, Duration)>,
 }
 
@@ -83,7 +89,7 @@ pub(crate) struct Ledger {
     pub(crate) history: History,
     /// Number of committed commands that `history` reflects.
     followed: usize,
-    /// Whether a snapshot was restored. The model does not cover that, so nothing is checked afterwards.
+    /// Whether a snapshot was restored. The model does not support restores, so nothing is checked afterwards.
     is_restored: bool,
     /// Index of the last acknowledged registration.
     acknowledged: Index,
@@ -127,12 +133,13 @@ impl Ledger {
         self.open.insert(id, Open { read, line, floor: self.acknowledged, blocked: None });
     }
 
-    /// Returns whether `serials` is the result of a query after the last committed write.
+    /// Returns whether `serials` is the current result of `query`, according to the committed writes.
     pub(crate) fn is_latest(&self, query: &Query, serials: &Serials) -> bool {
         self.is_restored || self.history.result(query, Index(u64::MAX)) == *serials
     }
 
-    /// Checks the end of a read, where `shown` is `None` if it failed. Returns whether the query has correctly ignored a hidden change.
+    /// Checks a completed read. `shown` holds the response, or `None` if the read failed. Returns `true` if the query's
+    /// filter hid a change and the query correctly stayed blocked.
     pub(crate) fn end(
         &mut self,
         world: &World,
@@ -194,7 +201,7 @@ impl Ledger {
         Ok(is_unchanged && shown.index > options.index)
     }
 
-    /// Adds the writes from an index on to the story of a violation.
+    /// Extends a violation's summary with the writes from index `from` onwards.
     fn with_writes(&self, world: &World, violation: Violation, from: Index) -> String {
         const MOST: usize = 8;
 
@@ -216,7 +223,7 @@ impl Filters {
     }
 }
 
-/// Returns whether nothing that a call reads, before filtering, has changed in a store since the call's index.
+/// Returns whether a call's data in `store` is unchanged since `index`. The call's filter is ignored.
 fn is_current(store: &Store, call: &OpenCall, index: Index) -> bool {
     let changed = StoreQuery::of(call.call.request.unwrapped()).and_then(|query| store.changed(query));
     store.protocol() == Protocol::NEWEST && store.visible_index() >= index && changed.is_some_and(|at| at <= index)
@@ -229,7 +236,8 @@ impl Checker for Filters {
             && (read.is_cached || read.options.consistency == Consistency::Stale && read.max_stale.is_none())
             && world.hosts[call.host].config.server
         {
-            // The step that handles the call may also apply entries, so the index must be current both before and after it.
+            // The step that handles the call may also apply entries, so the index must be current both before and after
+            // that step.
             let was_current =
                 world.agent(call.host).is_some_and(|agent| is_current(agent.store(), call, read.options.index));
             *blocked = Some(Blocked { host: call.host, was_current: (!was_current).then_some(false), overdue: None });
@@ -240,6 +248,9 @@ impl Checker for Filters {
     fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         let ledger = &mut *self.lock();
         ledger.follow_log(world);
+        if world.has_queued_reads(host) {
+            return Ok(());
+        }
         let (target, now) = (&world.hosts[host], world.now());
         let Some(agent) = target.agent.as_ref().filter(|_| target.leaving.is_none() && !ledger.is_restored) else {
             return Ok(());
@@ -249,7 +260,8 @@ impl Checker for Filters {
             let Some(blocked) = blocked.as_mut().filter(|blocked| blocked.host == host) else { continue };
             let Some(call) = world.open_call(*id) else { continue };
             let (index, applied) = (read.options.index, store.index());
-            // A server that has applied a registration also knows the token, so it does not wait for another server before it blocks.
+            // A server that has applied a registration also has the token, so it can block the query without waiting
+            // for another server.
             let knows_token = || history.writes_after(Index(0)).next().is_some_and(|first| first <= applied);
             blocked.was_current.get_or_insert_with(|| knows_token() && is_current(store, call, index));
             if applied <= index || history.result(&read.query, applied) == history.result(&read.query, index) {

@@ -15,10 +15,11 @@ pub(crate) struct Row {
     pub(crate) status: &'static str,
 }
 
-/// The result of a read: the serial numbers of the writes whose rows it contains, ordered by node.
+/// The result of a read. Each row is represented by the serial number of the write that produced it. Rows are ordered
+/// by node.
 pub(crate) type Serials = Vec<usize>;
 
-/// A route that lists rows.
+/// An HTTP route that lists rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
     HealthService,
@@ -59,7 +60,7 @@ impl Expression {
 #[derive(Clone, Debug)]
 pub(crate) struct Query {
     pub(crate) route: Route,
-    /// The service in the path. The list of nodes has none.
+    /// The service name in the path, or `None` for the node list.
     pub(crate) service: Option<&'static str>,
     pub(crate) tags: Vec<&'static str>,
     pub(crate) passing: bool,
@@ -87,7 +88,8 @@ impl Query {
 pub(crate) struct History {
     /// The row of each write that was sent, by serial number.
     pub(crate) rows: Vec<Row>,
-    /// The index of each committed write, with the serial number of each node after it.
+    /// For each committed write, its log index and the resulting state. A state maps each node to the serial number of
+    /// the node's last write.
     states: Vec<(Index, BTreeMap<String, usize>)>,
 }
 
@@ -111,7 +113,7 @@ impl History {
         serials.filter(|serial| query.selects(&self.rows[*serial])).collect()
     }
 
-    /// Returns the indexes of the writes after an index.
+    /// Returns the indexes of the writes committed after `after`.
     pub(super) fn writes_after(&self, after: Index) -> impl Iterator<Item = Index> {
         self.states[self.states.partition_point(|(index, _)| *index <= after)..].iter().map(|(index, _)| *index)
     }

@@ -1,4 +1,5 @@
-//! The expected status of alias checks: the worst status among the checks that an alias leads to.
+//! Computes the expected status of an alias check. The expected status is the worst status among the checks that the
+//! alias refers to.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,7 @@ fn worst<'a>(statuses: impl Iterator<Item = &'a str>) -> &'a str {
     statuses.max_by_key(|status| [WARNING, CRITICAL].iter().position(|bad| bad == status)).unwrap_or(PASSING)
 }
 
-/// Returns the health of a service on the agent's own node. `target_of` returns the service that a check is a local alias of.
+/// Returns the health of a service on the agent's own node. `target_of` maps a local alias check to its target service.
 pub(super) fn local<'a>(
     local: &'a Registrations,
     service: &'a str,
@@ -33,7 +34,7 @@ pub(super) fn local<'a>(
     worst(statuses.into_iter())
 }
 
-/// Returns the health of another node, or of a service on it, according to the catalog.
+/// Returns the health of another node, or of a service on that node, according to the catalog.
 pub(super) fn remote<'a>(store: &'a Store, node: &'a str, service: &'a str) -> &'a str {
     let has_service = service.is_empty() || store.services_of(node).any(|other| other.id == service);
     if store.node(node).is_none() || !has_service {

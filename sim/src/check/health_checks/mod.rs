@@ -1,8 +1,12 @@
 //! Compares the health checks of each agent with a model after every step.
 //!
-//! The rules concern only the agent's own clock and inputs, so no fault excuses a violation: a check runs when it is due and not
-//! earlier, with the target of its definition; its status follows from its results; a TTL expires on time; an alias has the
-//! health of its target; and a service is deregistered if and only if one of its checks was critical for too long.
+//! The rules depend only on the agent's own clock and inputs, so they must hold under any fault:
+//!
+//! - A check runs when it is due, no earlier, and against the target in its definition.
+//! - A check's status follows from its results.
+//! - A TTL expires on time.
+//! - An alias check has the health of its target.
+//! - A service is deregistered if and only if one of its checks has been critical for too long.
 
 mod alias;
 mod model;
@@ -28,20 +32,20 @@ use model::Model;
 pub(crate) use model::REPORT;
 use spec::{Source, Spec};
 
-/// The time after a run's timeout by which the agent must have given up on it.
+/// The grace period within which an agent must abandon a check run that has timed out.
 const RESULT_GRACE: Duration = Duration::from_secs(5);
 
-/// The checker. It knows only the checks whose notes name a [`Spec`].
+/// The checker for health checks. It tracks only generated checks, whose notes identify a [`Spec`].
 #[derive(Debug, Default)]
 pub(crate) struct HealthChecks {
     hosts: BTreeMap<usize, Host>,
 }
 
-/// The checks of one run of an agent.
+/// The state of an agent's checks since the agent last started.
 #[derive(Debug, Default)]
 struct Host {
     checks: BTreeMap<String, Model>,
-    /// All open runs, including those of other workloads' checks.
+    /// All check runs in progress. This includes the checks that other workloads have registered.
     open: BTreeSet<CheckRunId>,
     step: Step,
 }
@@ -62,7 +66,7 @@ impl Step {
 }
 
 impl Host {
-    /// Advances the models by one step of the agent, and compares them with it.
+    /// Advances the models by one agent step, and compares them with the agent's checks.
     fn follow(&mut self, agent: &Agent, config: &Config, now: Instant) -> CheckOutcome {
         let step = std::mem::take(&mut self.step);
         self.open.extend(step.started.iter().map(|run| run.id));
@@ -132,14 +136,14 @@ impl Host {
         Ok(())
     }
 
-    /// Returns the service that a check stands for, if it is an alias within the agent's own node.
+    /// Returns the target service of a check, if the check is an alias for a service on the agent's own node.
     fn local_target(&self, id: &str, config: &Config) -> Option<&str> {
         let Source::Alias { service, node } = &self.checks.get(id)?.spec.source else { return None };
         node.is_none_or(|node| config.name == format!("n{node}")).then_some(service)
     }
 }
 
-/// Ends and starts the runs of a check.
+/// Updates a check's model with the check runs that started or ended in this step, and verifies their timing.
 fn follow_runs(model: &mut Model, check: &lictor_core::api::catalog::Check, step: &Step, now: Instant) -> CheckOutcome {
     let Source::Run { kind, timeout, .. } = model.spec.source.clone() else { return Ok(()) };
     if let Some((run, since)) = model.run {
@@ -172,7 +176,7 @@ fn follow_runs(model: &mut Model, check: &lictor_core::api::catalog::Check, step
     Ok(())
 }
 
-/// Checks that nothing is overdue, and that the agent asks to be woken in time for the next run or expiry.
+/// Checks that no run or expiry is overdue, and that the agent's next wake-up is early enough.
 fn is_on_time(model: &Model, has_free_slot: bool, now: Instant, wakes_at: Instant) -> CheckOutcome {
     let waits = matches!(model.spec.source, Source::Run { .. }) && (model.run.is_some() || !has_free_slot);
     let due = model.due.1;
@@ -230,8 +234,9 @@ impl Checker for HealthChecks {
             .map_err(|why| violation!("", [Host(host)], "{} {why}", name(host)))
     }
 
-    /// Records updates of TTL checks. An update that repeats the last one shows nowhere else. With access control, it may
-    /// wait for its token, so the workload sends no such repetitions then.
+    /// Records calls that update a TTL check. The checker cannot otherwise detect an update that is identical to the
+    /// previous one. With access control, token resolution can delay an update, so the workload sends no identical
+    /// updates in that case.
     fn handle_call(&mut self, world: &mut World, _: CallId, open: &OpenCall) -> CheckOutcome {
         if let Request::Agent(agent::Request::UpdateCheck { id, status, .. }) = &open.call.request
             && !status.is_empty()
@@ -275,7 +280,7 @@ impl Checker for HealthChecks {
         checks.follow(agent, config, now).map_err(|why| violation!("", [Host(host)], "{} {why}", name(host)))
     }
 
-    /// Checks that aliases of other nodes end up with the health that the catalog has.
+    /// Checks that each alias check for another node eventually matches that node's health in the catalog.
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
         let Some(store) = world.leader().and_then(|leader| world.agent(leader)).map(Agent::store) else {
             return Ok(());

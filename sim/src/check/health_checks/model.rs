@@ -1,4 +1,5 @@
-//! The model of one health check: the status that follows from its results, and the times at which it must run or expire.
+//! A model of one health check. The model predicts the check's status from its results, and predicts when the check
+//! must run or expire.
 
 use lictor_core::api::catalog::Check;
 use lictor_core::api::health::{CRITICAL, PASSING, WARNING};
@@ -10,10 +11,11 @@ use super::spec::{Source, Spec};
 use crate::check::CheckOutcome;
 use crate::require;
 
-/// Prefix of the output of a TTL update. The status follows, and then text that differs between updates.
+/// The prefix of the output text in a TTL update. The prefix is followed by the status, and then by text that differs
+/// for each update.
 pub(crate) const REPORT: &str = "reported ";
 
-/// The documented size limit of a check's output, and room for the text that the agent adds to it.
+/// The documented size limit of a check's output. `ADDED_BYTES` allows for the text that the agent adds.
 const OUTPUT_BYTES: u64 = 4096;
 const ADDED_BYTES: u64 = 160;
 
@@ -24,11 +26,12 @@ pub(super) struct Model {
     pub(super) status: String,
     output: String,
     pub(super) critical_since: Option<Instant>,
-    /// The open run and its start.
+    /// The run in progress and its start time.
     pub(super) run: Option<(CheckRunId, Instant)>,
-    /// The earliest and the latest time at which the next run is due, or the TTL expires.
+    /// The earliest and the latest allowed time for the next run. For a TTL check, these are the bounds of the expiry
+    /// time.
     pub(super) due: (Instant, Instant),
-    /// Whether each result so far was a failure, the oldest first.
+    /// Whether each result so far was a failure, oldest first.
     failures: Vec<bool>,
 }
 
@@ -50,14 +53,15 @@ impl Model {
         self.critical_since = (status == CRITICAL).then(|| self.critical_since.unwrap_or(now));
     }
 
-    /// Ends the open run with a result, and checks the output that the agent made of it.
+    /// Completes the current run with `result`. Also verifies the check's output, which the agent derives from that
+    /// result.
     pub(super) fn finish_run(&mut self, result: &CheckResult, check: &Check, now: Instant) -> CheckOutcome {
         let Source::Run { interval, .. } = self.spec.source else { return Ok(()) };
         (self.run, self.due) = (None, (now + interval, now + interval));
-        let (status, excerpt) = meaning(result);
+        let (status, excerpt) = expected_status_and_output(result);
         let is_failure = status == CRITICAL;
         self.failures.push(is_failure);
-        // A streak that began with the first result counts at once.
+        // If all results so far agree, the status takes effect immediately, regardless of the thresholds.
         let streak = self.failures.iter().rev().position(|failed| *failed != is_failure).map_or(u64::MAX, |n| n as u64);
         let options = self.spec.definition.options();
         let status = match is_failure {
@@ -78,7 +82,8 @@ impl Model {
         Ok(())
     }
 
-    /// Follows a TTL check through a step. `is_renewed` says that the agent is known to have handled an update.
+    /// Advances the model of a TTL check by one step. `is_renewed` is true if the agent is known to have handled an
+    /// update.
     pub(super) fn follow_ttl(&mut self, check: &Check, is_renewed: bool, now: Instant) {
         let Source::Ttl(ttl) = self.spec.source else { return };
         if now >= self.due.1 {
@@ -93,15 +98,16 @@ impl Model {
         self.output.clone_from(&check.output);
     }
 
-    /// Returns how long the check may be critical before its service is deregistered, given the agent's minimum.
+    /// Returns how long the check may be critical before its service is deregistered. `minimum` is the agent's lower
+    /// limit for this time.
     pub(super) fn deregister_after(&self, minimum: Duration) -> Option<Duration> {
         let after = self.spec.definition.deregister_critical_service_after;
         (!after.is_zero()).then(|| after.max(minimum))
     }
 }
 
-/// Returns the status that a result stands for, and text that the output must contain.
-fn meaning(result: &CheckResult) -> (&'static str, String) {
+/// Returns the status that a result implies, and a substring that the output must contain.
+fn expected_status_and_output(result: &CheckResult) -> (&'static str, String) {
     let end = |bytes: &[u8]| String::from_utf8_lossy(&bytes[bytes.len().saturating_sub(40)..]).into_owned();
     match result {
         CheckResult::Answered { status, body, .. } if status / 100 == 2 => (PASSING, end(body)),

@@ -1,7 +1,8 @@
-//! Drawn definitions of health checks.
+//! Randomly generated health check definitions.
 //!
-//! A definition is a function of one number, which travels in the check's notes. The checker can therefore tell from an
-//! agent's state which definition is in effect, whenever and however the agent accepted it.
+//! Each definition is generated from a single number, which is stored in the check's notes. The checker can therefore
+//! read from an agent's state which definition is in effect. It does not need to know when or how the agent accepted
+//! that definition.
 
 use std::collections::BTreeMap;
 
@@ -13,24 +14,24 @@ use lictor_core::time::Duration;
 
 use crate::kernel::rng::RngExt as _;
 
-/// Prefix of the notes of a drawn check. The number of its definition follows.
+/// Prefix of a generated check's notes. It is followed by the definition's number.
 const NOTES: &str = "definition ";
 
 /// IDs of the services that clients register.
 pub(crate) const SERVICES: [&str; 3] = ["orders", "mailer", "search"];
 
-/// The documented default timeouts of checks that connect and of checks that run a command.
+/// The documented default timeouts for network checks and for command checks.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The default of the shortest interval between two runs.
+/// The default minimum interval between two runs.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A definition, and the behaviour that it promises.
+/// A check definition and its expected behavior.
 #[derive(Clone, Debug)]
 pub(crate) struct Spec {
     pub(crate) number: u64,
-    /// The definition without an ID, a name and a service.
+    /// The definition, without an ID, name or service.
     pub(crate) definition: CheckDefinition,
     pub(crate) source: Source,
 }
@@ -44,7 +45,8 @@ pub(crate) enum Source {
         interval: Duration,
         timeout: Duration,
     },
-    /// The health of a service, or of a node if `service` is empty. `node` is 3 for `n3`, and `None` for the agent's own.
+    /// The health of a service, or of a node if `service` is empty. `node` is `Some(3)` for `n3`, and `None` for the
+    /// agent's own node.
     Alias {
         service: String,
         node: Option<u64>,
@@ -52,12 +54,12 @@ pub(crate) enum Source {
 }
 
 impl Spec {
-    /// Returns the definition that a check's notes name.
+    /// Extracts the definition number from a check's notes.
     pub(crate) fn number_in(notes: &str) -> Option<u64> {
         notes.strip_prefix(NOTES)?.parse().ok()
     }
 
-    /// Returns the definition with this number. All of its optional fields are drawn independently.
+    /// Generates the definition with this number. Each optional field is chosen independently.
     pub(crate) fn of(number: u64) -> Self {
         let rng = &mut Rng::seeded(number);
         let mut definition = CheckDefinition {
@@ -78,7 +80,7 @@ impl Spec {
         if !matches!(source, Source::Alias { .. }) && rng.one_in(5) {
             definition.deregister_critical_service_after = Duration::from_millis(*rng.pick(&[1, 3_000, 8_000]));
         }
-        // Of several kinds in one definition, a TTL or an alias takes precedence.
+        // If a definition specifies several kinds of check, a TTL or an alias takes precedence.
         if !matches!(source, Source::Run { .. }) && rng.one_in(5) {
             (definition.script, definition.interval) = ("ignored".to_owned(), MIN_INTERVAL);
         }
@@ -96,7 +98,8 @@ impl Spec {
         matches!(self.source, Source::Run { kind: CheckKind::Command(_) | CheckKind::Docker { .. }, .. })
     }
 
-    /// Returns whether registering the same definition again must have no effect on the check at all.
+    /// Returns whether this definition is idempotent. If so, registering it again must leave the check completely
+    /// unchanged.
     pub(crate) fn is_idempotent(&self) -> bool {
         matches!(self.source, Source::Run { .. })
             && self.initial_status() == CRITICAL
@@ -140,7 +143,7 @@ fn run(rng: &mut Rng, number: u64, definition: &mut CheckDefinition, options: &m
     Source::Run { kind, interval, timeout }
 }
 
-/// Draws the kind of a check, with a target that no other definition has.
+/// Picks a random kind of check, with a target that is unique to this definition.
 fn target(rng: &mut Rng, number: u64, definition: &mut CheckDefinition, options: &mut CheckOptions) -> CheckKind {
     let (address, tls_skip_verify) = (format!("target-{number}:80"), definition.tls_skip_verify);
     match rng.below(8) {

@@ -1,7 +1,8 @@
-//! Key history equals a [`model`] that is fed by the committed log.
+//! Checks key history against a [`model`] that follows the committed log.
 //!
-//! The model takes only the current entries from the versions of the store in [`StoreHistory`]. It derives from them the versions,
-//! the bounds, the state at each index, and the effect of each rollback and purge. [`replies`] compares the replies to clients.
+//! The model reads only the current entries of each store version in [`StoreHistory`]. From those entries it derives
+//! the key versions, the retention limits, the state at each index, and the effect of each rollback and purge. The
+//! [`replies`] module compares the clients' replies with the model.
 
 mod model;
 mod replies;
@@ -14,7 +15,7 @@ use lictor_core::api::{ReadOptions, Response, kv};
 use lictor_core::id::Index;
 use lictor_core::protocol::Protocol;
 use lictor_core::store::{self, Command, Store, history};
-use lictor_core::time::Instant;
+use lictor_core::time::{Duration, Instant};
 use uuid::Uuid;
 
 use super::CheckOutcome;
@@ -26,13 +27,14 @@ use model::{Author, Difference, Model, Rows, content};
 /// The prefix for which the workload enables history.
 pub(crate) const PREFIX: &str = "hist/";
 
-/// The secret of a token that may write all keys under [`PREFIX`] except [`HIDDEN_KEY`], and may not see accessors.
+/// The secret of a restricted token. The token may write all keys under [`PREFIX`] except [`HIDDEN_KEY`]. It is not
+/// allowed to see token accessor IDs.
 pub(crate) const NARROW_TOKEN: &str = "history-writer";
 
-/// The key that [`NARROW_TOKEN`] may not read.
+/// The key that [`NARROW_TOKEN`] is not allowed to read.
 pub(crate) const HIDDEN_KEY: &str = "hist/b/hidden";
 
-/// The first byte of the values that are written with [`NARROW_TOKEN`]. All other values are written with the management token.
+/// The first byte of every value written with [`NARROW_TOKEN`]. All other values are written with the management token.
 pub(crate) const NARROW_MARK: u8 = b'n';
 
 /// The model after a committed command.
@@ -43,15 +45,15 @@ struct State {
     /// The index that clients see.
     index: Index,
     model: Arc<Model>,
-    /// The changes of the command, if it is a rollback that was applied.
+    /// The changes that the command made, if it was a successful rollback.
     rolled_back: Option<Vec<Difference>>,
 }
 
-/// The model after each committed command.
+/// The checker for key history, which keeps the model's state after each committed command.
 #[derive(Debug)]
 pub(crate) struct KeyHistory {
     states: Vec<State>,
-    /// The log index at which the archive of each restore was saved.
+    /// For each restore, the log index at which its archive was saved.
     restores: BTreeMap<Uuid, Index>,
     /// The secret of every token that has existed, by accessor.
     secrets: BTreeMap<Uuid, String>,
@@ -64,12 +66,40 @@ impl Default for KeyHistory {
 }
 
 impl KeyHistory {
-    /// Records that the restore with this ID uploads an archive that was saved at the log index `saved`.
+    /// Records an upcoming restore. `id` identifies the restore, and `saved` is the log index at which its archive was
+    /// saved.
     pub(crate) fn expect_restore(&mut self, id: Uuid, saved: Index) {
         self.restores.insert(id, saved);
     }
 
-    /// Returns the number of the state at a log index.
+    fn newest(&self) -> &Model {
+        &self.states[self.states.len() - 1].model
+    }
+
+    /// Returns whether [`PREFIX`] has history in the newest state that the checker knows.
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.newest().retained.is_some()
+    }
+
+    /// Checks that a fault-free cluster has discarded the versions that exceed the age limit.
+    pub(crate) fn check_pruned(&mut self, world: &World) -> CheckOutcome {
+        self.follow(world)?;
+        let (now, delay) = (world.now(), Duration::from_secs(4));
+        let (Some(leader), Some(expiry)) = (world.leader(), self.newest().next_expiry()) else { return Ok(()) };
+        let time = world.agent(leader).and_then(|agent| agent.time_of_day(world.hosts[leader].clock.local(now)));
+        // A restore can bring back old versions, and a stepped wall clock can stamp a change with an old time.
+        let position = self.states[self.states.len() - 1].position;
+        let is_settled = world.record.committed_at(position) + delay <= now && world.is_calm_since(now - delay);
+        require!(
+            !is_settled || time.is_none_or(|time| time < expiry + delay),
+            "history/pruned",
+            [Host(leader)],
+            "a version exceeded its age limit at the wall-clock time {expiry:?}, but is still retained at {time:?}"
+        );
+        Ok(())
+    }
+
+    /// Maps a log index to the position of the corresponding state in `states`.
     fn number_at(&self, position: Index) -> usize {
         self.states.partition_point(|state| state.position <= position) - 1
     }
@@ -88,7 +118,8 @@ impl KeyHistory {
         Ok(())
     }
 
-    /// Returns the author of a command. The accessor of a put follows from its value, and does not rely on the leader's stamp.
+    /// Returns a command's time and the accessor ID of its token. For a put, the accessor ID is derived from the
+    /// written value. The check therefore does not rely on the ID that the leader recorded.
     fn author_of(&mut self, command: &Command, store: &Store, management_token: Option<&str>) -> Author {
         let (command, (time, accessor)) = match command {
             Command::Stamped(stamped) => (&stamped.command, (stamped.stamp.time, stamped.stamp.accessor)),
@@ -104,7 +135,8 @@ impl KeyHistory {
             Command::Kv(store::kv::Command::Put { .. }) => management_token,
             _ => None,
         };
-        // A restore may have replaced the token by one with the same secret while the put was in the log.
+        // While the put was waiting in the log, a restore may have replaced the token with another that has the same
+        // secret.
         if accessor.and_then(|accessor| self.secrets.get(&accessor)).map(String::as_str) == secret {
             return (time, accessor);
         }
@@ -120,14 +152,15 @@ impl KeyHistory {
             Command::Restore { id, .. } if before.restored_at() != after.restored_at() => {
                 let saved = self.restores[id];
                 let archive = &self.states[self.number_at(saved)];
-                // Entries without a command may lie between the archive's last command and its end.
+                // The archive can end with log entries that contain no command, so add their number to the index of its
+                // last command.
                 let saved = Index(archive.index.0 + saved.0 - archive.position.0);
                 model = Arc::new(model.restore(&archive.model, saved, index));
                 require!(
                     *model.rows() == rows,
                     "history/restored-keys",
                     [Entry(position)],
-                    "the restore left the entries {rows:?}, but the archive has {:?}",
+                    "after the restore, the store has the entries {rows:?}, but the snapshot archive has {:?}",
                     model.rows()
                 );
             }
@@ -137,15 +170,24 @@ impl KeyHistory {
                     violation!("history/effect", [Entry(position)], "log entry {position} (`{command}`) {why}")
                 })?;
             }
-            _ if *model.rows() != rows => Arc::make_mut(&mut model).write(index, author, rows),
+            _ if *model.rows() != rows => {
+                // A restore can enable history for writes that are already in the log.
+                require!(
+                    author.0.is_some() || model.retained.is_none() || after.restored_at() > Index(0),
+                    "history/stamped",
+                    [Entry(position)],
+                    "log entry {position} (`{command}`) changed a key with history, but has no timestamp"
+                );
+                Arc::make_mut(&mut model).write(index, author, rows);
+            }
             _ => {}
         }
         Ok(State { position, index, model, rolled_back })
     }
 }
 
-/// Applies a command about history, after which the store has `rows`. Returns the changes of a rollback that was applied. Fails if
-/// the command must leave other values.
+/// Applies a history command to the model. `rows` holds the store's entries after the command. Returns the changes if
+/// the command was a successful rollback. Fails if `rows` does not have the expected values.
 fn apply(
     model: &mut Model,
     index: Index,
@@ -155,8 +197,10 @@ fn apply(
 ) -> Result<Option<Vec<Difference>>, String> {
     let (mut expected, mut rolled_back, mut purged) = (model.rows().clone(), None, None::<&Scope>);
     match command {
-        history::Command::Enable { settings, .. } => model.enable(index, *settings),
-        history::Command::Disable { .. } => model.retained = None,
+        history::Command::Enable { prefix, settings } => model.enable(index, prefix, *settings),
+        history::Command::Disable { prefix } => {
+            model.disable(prefix);
+        }
         history::Command::Prune { time } => model.prune(*time),
         history::Command::Rollback { scope, to, cas, judged_at } => {
             let keys = model.select(scope, None).ok().filter(|_| *to <= index);
@@ -167,16 +211,14 @@ fn apply(
                 expected.extend(restored.clone().map(|entry| (key.clone(), entry)));
             }
         }
-        history::Command::Purge { scope, delete, cas }
-            if cas.zip(expected.get(scope.name())).is_none_or(|(cas, entry)| cas == entry.modify_index) =>
-        {
+        history::Command::Purge { scope, delete, cas } if model.allows_purge(scope, *cas) => {
             expected.retain(|key, _| !(*delete && scope.contains(key)));
             purged = Some(scope);
         }
         _ => {}
     }
     if !expected.keys().chain(rows.keys()).all(|key| content(expected.get(key)) == content(rows.get(key))) {
-        return Err(format!("left the entries {rows:?}, expected the values of {expected:?}"));
+        return Err(format!("resulted in the entries {rows:?}, but their values should match {expected:?}"));
     }
     model.write(index, author, rows);
     if let Some(scope) = purged {

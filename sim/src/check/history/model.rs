@@ -1,5 +1,5 @@
-//! A model of the history of one prefix. The engine keeps an undo log for each key. The model instead keeps a full copy of the keys
-//! at every index, and one list of the events that the bounds retain.
+//! A model of the key history of one prefix. The engine keeps an undo log for each key. The model instead keeps a full
+//! copy of the keys at every index, and a single list of retained events.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,19 +13,21 @@ use uuid::Uuid;
 
 use super::PREFIX;
 
-/// The size that each event, and each key with events, counts for besides keys and values.
+/// The size overhead of one event in bytes, on top of its key and value. Each key that has events adds the same
+/// overhead to the history's size.
 const OVERHEAD_BYTES: usize = 256;
 
 /// The entries under [`PREFIX`].
 pub(super) type Rows = BTreeMap<Key, Arc<Entry>>;
 
-/// A key with its entries in two states.
+/// A key and its entries in the two states that are being compared. An entry is `None` if the key does not exist in
+/// that state.
 pub(super) type Difference = (Key, Option<Arc<Entry>>, Option<Arc<Entry>>);
 
-/// The time and the accessor of a write.
+/// The time of a write, and the accessor ID of the token that made the write.
 pub(super) type Author = (Option<Duration>, Option<Uuid>);
 
-/// A version in the order of a listing: its index, key, author and entry.
+/// A key version: its index, key, author and entry. The tuple sorts in listing order.
 pub(super) type Version = (Reverse<Index>, Key, Author, Option<Arc<Entry>>);
 
 /// A change or a purge of a key.
@@ -41,18 +43,21 @@ struct Event {
 enum Kind {
     Change,
     Purge,
-    /// The last change of an existing key, after it has exceeded the age limit. Only its author is retained.
+    /// The last change to an existing key, after the change has exceeded the age limit. Only the change's author is
+    /// retained.
     Expired,
 }
 
-/// The retained part of the past while history is enabled.
+/// The events that are retained while history is enabled.
 #[derive(Clone, Debug)]
 pub(super) struct Retained {
     pub(super) settings: Settings,
     pub(super) since: Index,
-    /// The events by index and key. A purge or an expired change stays in this list until its key changes again.
+    /// The events, ordered by index and key. A purge or an expired change stays in this list until its key changes
+    /// again.
     events: Vec<Event>,
-    /// For keys with events, the last purge or discarded change.
+    /// The starting point of each key's history, which is its last purge or its last discarded change. Only keys that
+    /// still have events are included.
     starts: BTreeMap<Key, Event>,
 }
 
@@ -91,18 +96,23 @@ impl Retained {
     }
 }
 
-/// The keys under [`PREFIX`] with their whole past.
+/// The keys under [`PREFIX`] and their complete history.
 #[derive(Clone, Debug)]
 pub(super) struct Model {
-    /// The keys from each index on. `None` marks indexes that a restore has skipped.
+    /// Each state of the keys, paired with the index at which that state took effect. `None` marks indexes that a
+    /// restore skipped.
     timeline: Vec<(Index, Option<Arc<Rows>>)>,
     restored_at: Index,
     pub(super) retained: Option<Retained>,
+    /// The other prefixes with history, each with its settings and its start. These prefixes never contain a key, and
+    /// never overlap [`PREFIX`].
+    pub(super) others: BTreeMap<Key, (Settings, Index)>,
 }
 
 impl Default for Model {
     fn default() -> Self {
-        Self { timeline: vec![(Index(0), Some(Arc::default()))], restored_at: Index(0), retained: None }
+        let timeline = vec![(Index(0), Some(Arc::default()))];
+        Self { timeline, restored_at: Index(0), retained: None, others: BTreeMap::new() }
     }
 }
 
@@ -125,7 +135,8 @@ impl Model {
         self.entry_at(&change.key, Index(change.index.0 - 1))
     }
 
-    /// Returns the number of keys with events, and the size that counts towards the byte limit.
+    /// Returns the number of keys that have events, and the history's size in bytes. The byte limit applies to this
+    /// size.
     pub(super) fn usage(&self) -> (usize, u64) {
         let Some(retained) = &self.retained else { return (0, 0) };
         let changes = retained.events.iter().filter(|event| event.kind == Kind::Change);
@@ -156,9 +167,39 @@ impl Model {
         }
     }
 
-    pub(super) fn enable(&mut self, index: Index, settings: Settings) {
-        self.retained.get_or_insert_with(|| Retained::new(settings, index)).settings = settings;
-        self.enforce_bounds();
+    /// Returns whether history can be enabled for a prefix with these settings.
+    pub(super) fn accepts(&self, prefix: &Key, settings: Settings) -> bool {
+        let overlaps = |other: &Key| other != prefix && (other.starts_with(prefix) || prefix.starts_with(other));
+        (2..=1_000).contains(&settings.max_versions)
+            && (Duration::from_secs(1)..=Duration::from_hours(87_600)).contains(&settings.max_age)
+            && (1 << 10..=1 << 30).contains(&settings.max_bytes)
+            && !self.others.keys().any(overlaps)
+    }
+
+    pub(super) fn enable(&mut self, index: Index, prefix: &Key, settings: Settings) {
+        if *prefix == PREFIX {
+            self.retained.get_or_insert_with(|| Retained::new(settings, index)).settings = settings;
+            self.enforce_bounds();
+        } else if self.accepts(prefix, settings) {
+            self.others.entry(prefix.clone()).or_insert((settings, index)).0 = settings;
+        }
+    }
+
+    /// Disables history for a prefix. Returns whether the prefix had history.
+    pub(super) fn disable(&mut self, prefix: &Key) -> bool {
+        if *prefix == PREFIX { self.retained.take().is_some() } else { self.others.remove(prefix).is_some() }
+    }
+
+    /// Returns the wall-clock time at which the oldest event exceeds the age limit.
+    pub(super) fn next_expiry(&self) -> Option<Duration> {
+        let retained = self.retained.as_ref()?;
+        let oldest = retained.events.iter().find(|event| event.kind != Kind::Expired)?;
+        Some(oldest.author.0.unwrap_or_default() + retained.settings.max_age)
+    }
+
+    /// Returns whether the check-and-set condition of a purge holds.
+    pub(super) fn allows_purge(&self, scope: &Scope, cas: Option<Index>) -> bool {
+        cas.zip(self.rows().get(scope.name())).is_none_or(|(cas, entry)| cas == entry.modify_index)
     }
 
     pub(super) fn prune(&mut self, time: Duration) {
@@ -193,22 +234,32 @@ impl Model {
         }
     }
 
-    /// Returns the model after the restore, at the index `at`, of an archive that was saved at the index `saved`.
+    /// Returns the model that results from restoring an archive. `at` is the index of the restore, and `saved` is the
+    /// index at which the archive was saved.
     pub(super) fn restore(&self, archive: &Self, saved: Index, at: Index) -> Self {
         let mut timeline = archive.timeline.clone();
         timeline.extend([(saved.next(), None), (at, Some(Arc::new(archive.rows().clone())))]);
-        let restarted = || self.retained.as_ref().map(|retained| Retained::new(retained.settings, at));
-        Self { timeline, restored_at: at, retained: archive.retained.clone().or_else(restarted) }
+        if archive.retained.is_some() || !archive.others.is_empty() {
+            return Self {
+                timeline,
+                restored_at: at,
+                retained: archive.retained.clone(),
+                others: archive.others.clone(),
+            };
+        }
+        let retained = self.retained.as_ref().map(|retained| Retained::new(retained.settings, at));
+        let others = self.others.iter().map(|(prefix, (settings, _))| (prefix.clone(), (*settings, at))).collect();
+        Self { timeline, restored_at: at, retained, others }
     }
 
-    /// Selects the keys in a scope, except for a key that the caller may not read.
+    /// Selects the keys in `scope`. Leaves out the `hidden` key, which the caller is not allowed to read.
     pub(super) fn select<'a>(&'a self, scope: &'a Scope, hidden: Option<&'a str>) -> Result<Selection<'a>, Problem> {
         let retained = self.retained.as_ref().ok_or(Problem::NotEnabled)?;
         Ok(Selection { model: self, retained, scope, hidden })
     }
 }
 
-/// The keys that a request is about.
+/// The keys that a request selects.
 #[derive(Clone, Copy)]
 pub(super) struct Selection<'a> {
     model: &'a Model,
@@ -246,10 +297,22 @@ impl Selection<'_> {
         versions
     }
 
-    /// Returns the entries at an index, or fails if the bounds, a purge or a restore have made them unreadable.
-    pub(super) fn at(self, index: Index) -> Result<Rows, Problem> {
+    /// Returns the index after which every change to the selected keys is retained.
+    fn floor(self) -> Index {
         let starts = self.retained.starts.values().filter(|start| self.contains(&start.key));
-        let is_complete = starts.map(|start| start.index).fold(self.retained.since, Index::max) <= index;
+        starts.map(|start| start.index).fold(self.retained.since, Index::max)
+    }
+
+    /// Returns the oldest index at which the selected keys can be read.
+    pub(super) fn since(self) -> Index {
+        let listed = if matches!(self.scope, Scope::Key(_)) { self.versions() } else { Vec::new() };
+        listed.iter().map(|(Reverse(index), ..)| *index).fold(self.floor(), Index::min)
+    }
+
+    /// Returns the entries at an index. Fails if they are unavailable because of the retention limits, a purge or a
+    /// restore.
+    pub(super) fn at(self, index: Index) -> Result<Rows, Problem> {
+        let is_complete = self.floor() <= index;
         let is_listed = matches!(self.scope, Scope::Key(_))
             && self
                 .versions()
@@ -261,7 +324,7 @@ impl Selection<'_> {
         Ok(rows)
     }
 
-    /// Returns the keys whose existence, value or flags differ.
+    /// Returns the keys whose existence, value or flags differ between the indexes `from` and `to`.
     pub(super) fn diff(self, from: Index, to: Index) -> Result<Vec<Difference>, Problem> {
         let (before, after) = (self.at(from)?, self.at(to)?);
         let keys: BTreeSet<&Key> = before.keys().chain(after.keys()).collect();
@@ -269,13 +332,14 @@ impl Selection<'_> {
         Ok(pairs.filter(|(_, before, after)| content(before.as_ref()) != content(after.as_ref())).collect())
     }
 
-    /// Returns whether no selected key was changed, purged or restored after an index.
+    /// Returns true if no selected key was changed, purged or restored after `index`.
     pub(super) fn is_unchanged_since(self, index: Index) -> bool {
         let mut events = self.retained.events.iter().filter(|event| self.contains(&event.key));
         self.model.restored_at <= index && events.all(|event| event.index <= index)
     }
 
-    /// Returns the changes that a rollback makes at the index `now`, or `None` if `cas` does not hold.
+    /// Returns the changes that a rollback would make if it ran at the index `now`. Returns `None` if the check-and-set
+    /// condition `cas` fails.
     pub(super) fn rollback(
         self,
         now: Index,
@@ -294,7 +358,7 @@ impl Selection<'_> {
     }
 }
 
-/// Returns the parts of an entry that a diff compares and a rollback restores.
+/// Returns an entry's value and flags. Diffs compare only these parts, and rollbacks restore them.
 pub(super) fn content(entry: Option<&Arc<Entry>>) -> Option<(&[u8], u64)> {
     entry.map(|entry| (&entry.value[..], entry.flags))
 }

@@ -1,4 +1,4 @@
-//! Histories that are known to be good or bad. A checker that has never failed is not known to work.
+//! Tests the linearizability checker with histories that are known to be valid or invalid.
 
 use std::sync::Arc;
 
@@ -40,7 +40,8 @@ impl History {
         self.add(Request::Delete { key: KEY, cas: None }, from, end);
     }
 
-    /// Adds a read that returns what an operation wrote, with its create and modify index, or nothing.
+    /// Adds a read. If the key was absent, `found` is `None`. Otherwise `found` holds the operation that wrote the
+    /// value, followed by the value's create index and modify index.
     fn get(&mut self, found: Option<(OpId, u64, u64)>, from: u64, to: u64) {
         let entry = found.map(|(writer, created, modified)| {
             Arc::new(Entry {
@@ -78,7 +79,7 @@ fn lost_write_is_detected() {
 }
 
 #[test]
-fn concurrent_read_never_goes_back() {
+fn read_of_older_value_during_concurrent_write_is_detected() {
     let mut history = History::default();
     let first = history.set(0, 10);
     let second = history.set(20, 40);
@@ -99,7 +100,7 @@ fn stale_response_to_default_read_is_detected() {
 }
 
 #[test]
-fn unknown_write_takes_place_at_most_once() {
+fn write_with_unknown_outcome_takes_effect_at_most_once() {
     let mut history = History::default();
     let lost = history.put(PutMode::Set, 0, None);
     let other = history.set(10, 20);
@@ -112,7 +113,7 @@ fn unknown_write_takes_place_at_most_once() {
 }
 
 #[test]
-fn refused_write_that_takes_place_is_detected() {
+fn rejected_write_that_takes_effect_is_detected() {
     let mut history = History::default();
     let refused = history.set(0, 10);
     history.0[refused].end = Some((Instant::from_millis(10), Outcome::Refused(lictor_core::api::Error::NoLeader)));
@@ -122,7 +123,7 @@ fn refused_write_that_takes_place_is_detected() {
 }
 
 #[test]
-fn only_one_of_two_equal_cas_succeeds() {
+fn only_one_of_two_identical_cas_writes_succeeds() {
     let mut history = History::default();
     let first = history.set(0, 10);
     history.get(Some((first, 5, 5)), 11, 12);
@@ -134,7 +135,7 @@ fn only_one_of_two_equal_cas_succeeds() {
 }
 
 #[test]
-fn cas_refused_without_reason_is_detected() {
+fn unjustified_cas_failure_is_detected() {
     let mut history = History::default();
     let first = history.set(0, 10);
     history.get(Some((first, 5, 5)), 11, 12);
@@ -178,10 +179,9 @@ fn value_without_writer_is_detected() {
     assert!(!history.is_good());
 }
 
-/// Compares the search with one that tries all orders, on random small histories from a single copy that is sometimes
-/// wrong.
+/// A violation in a long history lists only the operations that contradict each other.
 #[test]
-fn violation_names_only_what_contradicts() {
+fn violation_lists_only_the_contradicting_operations() {
     let mut history = History::default();
     let mut round = |at: u64| {
         history.delete(at, at + 1);
@@ -198,9 +198,10 @@ fn violation_names_only_what_contradicts() {
     assert_eq!(what.lines().count(), 3, "{what}");
 }
 
-/// What makes a part a proof: no part of a good history is held against it.
+/// No subset of a linearizable history may be reported as contradictory. Otherwise a witness would not be a valid
+/// proof.
 #[test]
-fn every_part_of_a_good_history_can_be_ordered() {
+fn every_subset_of_a_linearizable_history_can_be_ordered() {
     for history in (0..500).map(random_history).filter(History::is_good) {
         let observed = indexes(&history.0, &KEY).unwrap();
         let steps: Vec<Step> = history.0.iter().enumerate().filter_map(|(id, op)| step(id, op, &KEY)).collect();
@@ -217,7 +218,7 @@ fn search_agrees_with_exhaustive_search() {
     for seed in 0..3_000 {
         let history = random_history(seed);
         let expected = some_order_fits(&history.0);
-        // The search lets an unread write of unknown outcome take place more than once.
+        // If a write has an unknown outcome and is never read, the search allows it to take effect more than once.
         let is_wild = |op: &Op| matches!((&op.request, &op.end), (Request::Put { .. }, Some((_, Outcome::Unknown(_)))));
         let same = history.is_good() == expected || !expected && history.0.iter().any(is_wild);
         assert!(same, "seed {seed}, expected {expected}: {:#?}", history.0);
@@ -238,7 +239,7 @@ fn random_history(seed: u64) -> History {
             2 => writes.push(history.put(PutMode::Set, from, None)),
             3 => history.delete(from, to),
             _ => {
-                // Every other write that is read created its key.
+                // Reads report each even-numbered write as the one that created the key.
                 let at = rng.below(writes.len() as u64 + 1) as usize;
                 let observed = |writer: &OpId| {
                     (*writer, if writer.is_multiple_of(2) { 100 + *writer as u64 } else { 1 }, 100 + *writer as u64)

@@ -1,8 +1,10 @@
-//! The smallest part of a history that cannot be ordered.
+//! Explains a non-linearizable history by finding a *witness*: a minimal subset of the operations that has no valid
+//! order.
 //!
-//! To leave out operations and search again would prove nothing: a read has no explanation once its write is left out. So a write
-//! outside of the part stays, as a *vague* one: it takes place within its time or not at all, and nobody reads its value. If no order is
-//! left even then, the part contradicts itself, whatever the other operations did.
+//! Simply removing operations and searching again would prove nothing, because a read cannot be explained once its
+//! write is removed. Each write outside the subset is therefore kept as a *vague* write: it takes effect within its
+//! time span or not at all, and its value is never read. If there is still no valid order, the subset is contradictory
+//! regardless of the other operations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,9 +19,9 @@ use crate::kernel::history::{Op, OpId, describe, describe_outcome};
 /// Create and modify index of each value that was read.
 type Observed = BTreeMap<OpId, (Index, Index)>;
 
-/// Explains a history in which the operation `stuck` fits nowhere.
+/// Builds the witness for a history in which the operation `stuck` cannot be linearized.
 pub(super) fn explain(history: &[Op], key: &Bytes, observed: &Observed, steps: &[Step], stuck: OpId) -> Witness {
-    // The search has never looked at what began later.
+    // The search never considered operations that started after `stuck` ended.
     let at = steps.iter().find(|step| step.op == stuck).map_or(Instant::NEVER, |step| step.end);
     let steps: Vec<Step> = steps.iter().filter(|step| step.start <= at).copied().collect();
     let part = smallest_part(observed, &steps);
@@ -45,9 +47,10 @@ pub(super) fn explain(history: &[Op], key: &Bytes, observed: &Observed, steps: &
     Witness { what, operations: operations.iter().map(|step| step.op).collect() }
 }
 
-/// Returns operations that contradict each other, and no longer do without any one of them.
+/// Returns a set of operations that contradict each other. The set is minimal: removing any one operation resolves the
+/// contradiction.
 fn smallest_part(observed: &Observed, steps: &[Step]) -> BTreeSet<OpId> {
-    // Of equal parts, that with the earliest operations is wanted: a write tells more than the reads of its value.
+    // Prefer the subset with the earliest operations, because a write is more informative than the reads of its value.
     let mut part: Vec<OpId> = steps.iter().rev().map(|step| step.op).collect();
     let mut size = part.len();
     while size > 1 {
@@ -65,13 +68,13 @@ fn smallest_part(observed: &Observed, steps: &[Step]) -> BTreeSet<OpId> {
     part.into_iter().collect()
 }
 
-/// Returns whether no order explains a part of the steps, whatever the others did.
+/// Returns whether the operations in `part` have no valid order, regardless of the other operations.
 pub(super) fn contradicts(observed: &Observed, steps: &[Step], part: &BTreeSet<OpId>) -> bool {
     let left_out: BTreeSet<OpId> = steps.iter().map(|step| step.op).filter(|op| !part.contains(op)).collect();
     let (unknown, known): (Observed, Observed) = observed.iter().partition(|(op, _)| left_out.contains(op));
     let unknown_indexes: BTreeSet<Index> = unknown.values().map(|(_, modified)| *modified).collect();
     let weaken = |step: &Step| {
-        // What refers to a value that is left out goes with it.
+        // An operation that refers to an omitted value is omitted as well.
         let is_kept = part.contains(&step.op)
             && match step.act {
                 Act::Read(writer) => writer.is_none_or(|writer| !left_out.contains(&writer)),
@@ -83,7 +86,7 @@ pub(super) fn contradicts(observed: &Observed, steps: &[Step], part: &BTreeSet<O
             _ if is_kept => Some(*step),
             Act::Read(_) => None,
             _ if step.done == Some(false) => None,
-            // Its value may be read within the part, so only its condition goes.
+            // The put's value may be read within the subset, so drop only its condition.
             Act::Put { .. } if part.contains(&step.op) => Some(Step { act: Act::Put { expected: None }, ..*step }),
             _ => Some(Step { is_vague: true, ..*step }),
         }

@@ -9,7 +9,7 @@ use super::{State, Window};
 use crate::check::CheckOutcome;
 use crate::require;
 
-/// A row of a list: its node, and its ID on that node.
+/// A row in a list, identified by its node name and its ID on that node.
 type Row = (String, String);
 
 /// Returns a node as other datacenters see it.
@@ -70,12 +70,13 @@ pub(crate) fn check_translation(response: &Response, asked: Option<&str>, own: &
         actual == expected,
         "catalog/wan-addresses",
         [],
-        "{own} translated a response from {asked:?} to {actual:?}, expected {expected:?}"
+        "WAN address translation in datacenter {own} turned a response from datacenter {asked:?} into {actual:?}, \
+         expected {expected:?}"
     );
     Ok(())
 }
 
-/// Checks the rows of a list and their order. `agent` is the name of the agent that received the call.
+/// Checks the contents and order of a list response. `agent` is the name of the agent that received the call.
 pub(crate) fn check_order(
     window: Window<'_>,
     (datacenter, agent): (&str, &str),
@@ -94,7 +95,7 @@ pub(crate) fn check_order(
     Ok(())
 }
 
-/// Returns the rows of a list; `None` for any other response.
+/// Returns the rows of a list response, or `None` for any other response.
 pub(crate) fn rows_of(response: &Response) -> Option<Vec<Row>> {
     Some(match response {
         Response::Nodes(read) => read.value.iter().map(node_row).collect(),

@@ -1,4 +1,5 @@
-//! A model of DNS answers, following `docs/guide/dns.md`. The model starts from the meaning of a name, so it needs no parser.
+//! A model of DNS answers, based on `docs/guide/dns.md`. The caller tells the model what each name refers to, so the
+//! model does not parse names.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -14,10 +15,10 @@ use super::{State, has_tag, is_healthy, queries_in};
 use crate::check::CheckOutcome;
 use crate::require;
 
-/// The TTLs of services in seconds, from the highest precedence to the lowest.
+/// The service TTLs in seconds, in descending order of precedence.
 pub(crate) const SERVICE_TTLS: [(&str, u32); 4] = [("web", 11), ("web*", 12), ("db*", 13), ("d*", 14)];
 
-/// The meaning of a name.
+/// The object that a DNS name refers to.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Subject {
     Zone,
@@ -32,12 +33,12 @@ pub(crate) enum Subject {
     Reverse(IpAddr),
     /// A malformed name within the domain.
     Nothing,
-    /// A name outside the domain, with the expected code.
+    /// A name outside the domain, with the expected response code.
     Outside(Code),
 }
 
 impl Subject {
-    /// Returns the label under which the metrics count the question.
+    /// Returns the metrics label for this kind of question.
     pub(crate) const fn class(&self) -> &'static str {
         match self {
             Self::Node(_) => "node",
@@ -49,13 +50,14 @@ impl Subject {
         }
     }
 
-    /// Returns the code for a name without records. `_tcp.service.consul` always exists, as the parent of RFC 2782 names.
+    /// Returns the response code for a name without records. `_tcp.service.consul` always exists, because it is the
+    /// parent of RFC 2782 names.
     fn code_without_records(&self) -> Code {
         exists(matches!(self, Self::Service(name, None) | Self::Query(name) if name == "_tcp"))
     }
 }
 
-/// A question with its meaning.
+/// A DNS question and the object that it refers to.
 #[derive(Clone, Debug)]
 pub(crate) struct Asked {
     pub(crate) question: Question,
@@ -67,17 +69,17 @@ pub(crate) struct Asked {
     pub(crate) most: usize,
 }
 
-/// The acceptable answers.
+/// A description of the acceptable answers to a DNS question.
 #[derive(Debug, Default)]
 struct Expected {
     code: Code,
-    /// The records from which the answer takes `count` distinct ones.
+    /// The candidate records. The answer must contain `count` distinct records from this list.
     pool: Vec<Record>,
     count: usize,
     is_ordered: bool,
     /// The addresses of all targets in `pool`.
     additionals: Vec<Record>,
-    /// Whether the question is passed on to the recursors.
+    /// Whether the question is forwarded to the recursors.
     is_elsewhere: bool,
 }
 
@@ -91,7 +93,7 @@ impl Expected {
     }
 }
 
-/// The judge of one answer.
+/// The checker for one DNS answer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Judge<'a> {
     pub(crate) options: &'a Options,
@@ -101,7 +103,8 @@ pub(crate) struct Judge<'a> {
 }
 
 impl Judge<'_> {
-    /// Checks the answer against the possible states. `last` is the agent's last reply, if the agent was asked.
+    /// Checks the answer against each possible state of the store. `last` is the agent's last reply, or `None` if the
+    /// lookup sent no request to the agent.
     pub(crate) fn check(&self, states: &[State], last: Option<&Reply>) -> CheckOutcome {
         let mut newest = None;
         let mut accepts = |expected: Expected| {
@@ -119,7 +122,7 @@ impl Judge<'_> {
             )) => accepts(Expected::empty(subject.code_without_records())),
             Some(Err(_)) => accepts(Expected::empty(Code::Failed)),
             _ => {
-                // A name without records takes a second read, which may see another state.
+                // A name without records requires a second read, which may observe a different state.
                 let mut has_second_read = false;
                 let first = |state: &State| {
                     let expected = self.first_read(state, last);
@@ -159,7 +162,7 @@ impl Judge<'_> {
             && *authority == Vec::from_iter(has_soa.then(|| self.soa()))
     }
 
-    /// Returns the expected answer; `None` if it depends on a second read.
+    /// Returns the expected answer, or `None` if it depends on a second read.
     fn first_read(&self, state: &State, last: Option<&Reply>) -> Option<Expected> {
         let Asked { question: Question { name, kind, .. }, subject, datacenter, .. } = self.asked;
         Some(match subject {
@@ -183,7 +186,7 @@ impl Judge<'_> {
                 instances.iter().find(|instance| has_tag(instance, "udp"))?;
                 self.service(state, service, Some("udp"))
             }
-            // The model of prepared queries has checked the reply.
+            // The prepared query model has already checked the reply.
             Subject::Query(_) => {
                 let Some(Ok(Response::Executed(read))) = last else { return None };
                 let ttl = match read.value.dns_ttl.strip_suffix('s') {
@@ -309,7 +312,7 @@ impl Judge<'_> {
         Expected { count: distinct(&expected.pool).len().min(self.asked.most), ..expected }
     }
 
-    /// Returns the answer to a reverse lookup; `None` if the address has no names.
+    /// Returns the expected answer to a reverse lookup, or `None` if the address has no names.
     fn pointers(&self, names: BTreeSet<String>) -> Option<Expected> {
         let Question { name, kind, .. } = &self.asked.question;
         names.first()?;
@@ -325,7 +328,7 @@ impl Judge<'_> {
         format!("{name}.{kind}.{datacenter}.{}", self.asked.domain)
     }
 
-    /// Returns the prefix of the tagged addresses that apply to a datacenter.
+    /// Returns `wan` or `lan`, the prefix of the tagged addresses to use for `datacenter`.
     fn network(&self, datacenter: &str) -> &'static str {
         if self.options.translates_addresses && datacenter != self.options.datacenter { "wan" } else { "lan" }
     }
@@ -347,7 +350,7 @@ const fn exists(does: bool) -> Code {
     if does { Code::Found } else { Code::NoSuchName }
 }
 
-/// Removes duplicates and keeps the order. `SRV` records that differ only in their weight are duplicates.
+/// Removes duplicate records and preserves the order. `SRV` records that differ only in weight count as duplicates.
 fn distinct(records: &[Record]) -> Vec<Record> {
     let key = |record: &Record| match record.data.clone() {
         Data::Srv { port, target, .. } => Data::Srv { weight: 0, port, target },
@@ -357,13 +360,13 @@ fn distinct(records: &[Record]) -> Vec<Record> {
     records.iter().filter(|record| seen.insert(key(record))).cloned().collect()
 }
 
-/// Returns the addresses of a node in their order of precedence.
+/// Returns a node's addresses in order of precedence.
 fn node_addresses(node: &Node, network: &str) -> Vec<String> {
     let tagged = |family| node.tagged_addresses.as_ref()?.get(&format!("{network}_{family}")).cloned();
     std::iter::once(node.address.clone()).chain(["ipv4", "ipv6"].into_iter().filter_map(tagged)).collect()
 }
 
-/// Returns the addresses of an instance in their order of precedence.
+/// Returns an instance's addresses in order of precedence.
 fn instance_addresses(Instance { node, service, .. }: &Instance, network: &str) -> Vec<String> {
     let tagged = |family| service.details.as_ref()?.tagged_addresses.get(&format!("{network}_{family}")).cloned();
     let mut addresses = vec![service.address.clone()];
@@ -374,7 +377,8 @@ fn instance_addresses(Instance { node, service, .. }: &Instance, network: &str) 
     addresses
 }
 
-/// Returns the records of a host: its first address of each family, or else a `CNAME`.
+/// Returns the records for a host. These are the host's first IPv4 address and first IPv6 address, or a `CNAME` if the
+/// host has no IP address.
 fn host(name: &str, ttl: u32, addresses: &[String], kind: Kind) -> Vec<Record> {
     let v4 = addresses.iter().find_map(|address| address.parse().ok()).map(Data::A);
     let v6 = addresses.iter().find_map(|address| address.parse().ok()).map(Data::Aaaa);

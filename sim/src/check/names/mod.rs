@@ -16,9 +16,9 @@ use lictor_core::time::{Duration, Instant};
 
 use super::store_history::StoreHistory;
 use crate::kernel::World;
-use crate::kernel::abroad::datacenter_name;
+use crate::kernel::remote::datacenter_name;
 
-/// The period of a call, which determines the states that the call may have seen.
+/// The time span of a call. It determines which states the call may have observed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Window<'a> {
     pub(crate) world: &'a World,
@@ -27,7 +27,8 @@ pub(crate) struct Window<'a> {
 }
 
 impl Window<'_> {
-    /// Returns whether the down policy may hide rows, because a server must resolve the token in another datacenter.
+    /// Returns whether rows may be hidden because of `acl.down_policy`. This can happen if a server must resolve the
+    /// token in another datacenter.
     pub(crate) fn may_hide(&self, datacenter: &str) -> bool {
         let plan = &self.world.plan;
         plan.has_access_control() && (plan.is_secondary() || datacenter != datacenter_name(0))
@@ -47,7 +48,7 @@ impl Window<'_> {
 #[derive(Debug)]
 pub(crate) struct State {
     store: Arc<Store>,
-    /// Whether the caller may read nothing.
+    /// Whether access control hides all rows from the caller.
     is_hidden: bool,
 }
 
@@ -60,7 +61,7 @@ impl State {
         self.nodes().flat_map(|node| self.store.checks_of(&node.name))
     }
 
-    /// Returns the instances of a service by node and ID, or those of all services.
+    /// Returns the instances of the named service, or of all services if `name` is `None`, ordered by node and ID.
     fn instances(&self, name: Option<&str>) -> Vec<Instance> {
         let mut instances = Vec::new();
         for node in self.nodes() {
@@ -76,7 +77,8 @@ impl State {
         instances
     }
 
-    /// Returns the sort key of a node for `?near`. All nodes are equally far from an origin without a coordinate.
+    /// Returns a node's distance from `origin`, which is the sort key for `?near`. If `origin` has no coordinate, all
+    /// nodes are equally distant.
     fn distance(&self, origin: &str, node: &str) -> Duration {
         match (self.store.coordinate(origin), self.store.coordinate(node)) {
             (Some(origin), Some(node)) => distance(origin, node),

@@ -13,10 +13,10 @@ use crate::check::CheckOutcome;
 use crate::check::store_history::StoreHistory;
 use crate::require;
 
-/// The only regular expression whose groups the model computes.
+/// The regular expression for query templates. The model can compute capture groups only for this expression.
 pub(crate) const REGEXP: &str = "^geo-([a-z]+)(-([a-z]+))?$";
 
-/// The number of leading instances among which one on the origin node moves to the front.
+/// The number of leading instances to search in a result. If one of them is on the origin node, it moves to the front.
 const SEARCH_DEPTH: usize = 10;
 
 /// The result of resolving a name.
@@ -84,7 +84,7 @@ fn render(template: &Query, name: &str) -> Query {
     query
 }
 
-/// An execution or explanation, as its client intends it.
+/// The parameters of a request to execute or explain a prepared query.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Execution<'a> {
     pub(crate) datacenter: &'a str,
@@ -97,7 +97,7 @@ pub(crate) struct Execution<'a> {
 }
 
 impl Execution<'_> {
-    /// Checks a reply. Errors that say nothing about the query are left to other checkers.
+    /// Checks a reply. Errors that are unrelated to the query are left to other checkers.
     pub(crate) fn check(&self, window: Window<'_>, reply: &Reply) -> CheckOutcome {
         let states = window.states(self.datacenter);
         let explains = |state: &State| match (resolve(&state.store, self.name), reply) {
@@ -111,8 +111,8 @@ impl Execution<'_> {
             states.iter().any(explains),
             "query/exact-result",
             [],
-            "the reply to {self:?} matches no state that existed during the call\n    latest query: {:?}\n    reply: \
-             {reply:?}",
+            "the reply to {self:?} matches no state that existed during the call\n    newest definition of the \
+             prepared query: {:?}\n    reply: {reply:?}",
             resolve(&states[0].store, self.name)
         );
         Ok(())
@@ -141,14 +141,15 @@ impl Execution<'_> {
             return result.datacenter == self.datacenter;
         }
         let is_candidate = result.datacenter != self.datacenter && (nearest > 0 || named.contains(&&result.datacenter));
-        // The caller's position means nothing in another datacenter.
+        // The caller's network position is irrelevant in another datacenter.
         let remote = Self { near: None, agent: "", client: None, ..*self };
         let matches =
             |state: &State| remote.is_sorted_selection(state, lookup, &selected(state, lookup), &result.instances);
         is_candidate && result.failovers > 0 && window.states(&result.datacenter).iter().any(matches)
     }
 
-    /// Returns whether `actual` consists of the nearest of the `expected` instances, in order and up to the limit.
+    /// Returns whether `actual` holds the nearest of the `expected` instances. The instances must be sorted by distance
+    /// and truncated to the query's limit.
     fn is_sorted_selection(&self, state: &State, lookup: &Service, expected: &[Instance], actual: &[Instance]) -> bool {
         let count = if self.limit == 0 { expected.len() } else { expected.len().min(self.limit) };
         if actual.len() != count || expected.iter().filter(|instance| actual.contains(instance)).count() != count {
@@ -169,7 +170,8 @@ impl Execution<'_> {
         if !expected.iter().any(is_at_origin) {
             return sorted.starts_with(&shown);
         }
-        // Ties are in random order, so the origin may have had any position with its distance before it moved to the front.
+        // Ties are in random order. Before the origin's instance moved to the front, it could have had any position
+        // among the equally distant instances.
         let own = state.distance(origin, origin);
         (0..sorted.len()).filter(|position| sorted[*position] == own).any(|position| {
             let mut order = sorted.clone();
@@ -196,7 +198,8 @@ fn selected(state: &State, lookup: &Service) -> Vec<Instance> {
     instances
 }
 
-/// Checks the reply to a write, and its effect. `flaw` is a part of the error that an invalid query must cause.
+/// Checks the reply to a prepared query write, and checks the write's effect. If the query is invalid, `flaw` is a
+/// substring of the expected error.
 pub(crate) fn check_write(window: Window<'_>, request: &Request, flaw: Option<&str>, reply: &Reply) -> CheckOutcome {
     let (id, wanted) = match request {
         Request::Create(query) => (None, Some(&**query)),
@@ -242,7 +245,7 @@ pub(crate) fn check_write(window: Window<'_>, request: &Request, flaw: Option<&s
     Ok(())
 }
 
-/// Returns a part of the error with which a store must refuse a write.
+/// Returns a substring of the expected error if the store must reject a write. Returns `None` if the write is valid.
 fn refusal<'a>(store: &Store, id: Option<&str>, wanted: Option<&Query>, flaw: Option<&'a str>) -> Option<&'a str> {
     let queries = queries_in(store);
     let has_id = |id: &str| queries.iter().any(|query| query.id.to_string() == id);
@@ -262,7 +265,7 @@ fn refusal<'a>(store: &Store, id: Option<&str>, wanted: Option<&Query>, flaw: Op
     } else if has_id(&wanted.name) {
         Some("aliases an existing query ID")
     } else {
-        // The workload only names sessions that do not exist.
+        // The workload uses only sessions that do not exist.
         (!wanted.session.is_empty()).then_some("invalid session")
     }
 }

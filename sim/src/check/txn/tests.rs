@@ -1,4 +1,4 @@
-//! Transactions that are not atomic.
+//! Tests that the transaction checker detects atomicity violations.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ fn cas(name: &'static str, value: Bytes, index: u64) -> Op {
     Op::Write(kv::Command::Put { key: key(name), value, flags: 0, mode: kv::Mode::Cas(Index(index)) })
 }
 
-/// Returns a model of two accounts with a balance of ten, at the indexes 1 and 2.
+/// Returns a model with two accounts, written at indexes 1 and 2, each with a balance of ten.
 fn model() -> Model {
     let mut model = Model::default();
     model.push(set("a", balance_of(1, 10))).unwrap();
@@ -53,7 +53,7 @@ fn transaction_is_atomic() {
 }
 
 #[test]
-fn operations_see_earlier_ones() {
+fn operations_observe_earlier_operations_in_the_transaction() {
     let mut model = model();
     let delete = |name| Op::Write(kv::Command::Delete { key: key(name), cas: None });
     let ops = vec![delete("a"), Op::CheckNotExists(key("a")), cas("a", balance_of(3, 7), 0), Op::Get(key("a"))];
@@ -81,7 +81,7 @@ fn transaction_response_is_checked_against_the_log() {
 }
 
 #[test]
-fn transaction_results_are_of_its_index() {
+fn transaction_results_must_match_its_index() {
     let model = model();
     let result_of = |modified| Outcome {
         results: vec![OpResult::Kv { entry: Arc::new(entry("b", balance_of(2, 10), 2, modified)), with_value: true }],

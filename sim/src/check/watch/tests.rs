@@ -1,4 +1,4 @@
-//! Blocked queries that wake too late, or too early.
+//! Tests that the checker detects blocking queries that wake too late or too early.
 
 use bytes::Bytes;
 use lictor_core::api::kv::Request;
@@ -8,7 +8,7 @@ use lictor_core::store::kv;
 use super::*;
 use crate::kernel::history::value_of;
 
-/// Returns a model in which `a` is written at 1 and 3, and `b` at 2.
+/// Returns a model in which `a` is written at indexes 1 and 3, and `b` at index 2.
 fn model() -> Model {
     let mut model = Model::default();
     for (op, key) in ["a", "b", "a"].into_iter().enumerate() {
@@ -18,7 +18,7 @@ fn model() -> Model {
     model
 }
 
-/// Returns a query for `key` that begins at one second and may block for ten.
+/// Returns a query for `key` that starts at one second and may block for ten seconds.
 fn query(key: &'static str, index: u64, consistency: Consistency) -> Op {
     let read = ReadOptions { consistency, index: Index(index), wait: Some(Duration::from_secs(10)) };
     let request = Request::Get { key: Bytes::from_static(key.as_bytes()), read };

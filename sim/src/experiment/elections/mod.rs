@@ -1,7 +1,7 @@
-//! Time without a leader after a crash, for different election timeouts.
+//! Measures the time without a leader after a crash, for different election timeouts.
 //!
-//! This repeats figure 16 of Ongaro and Ousterhout's paper ("In Search of an Understandable Consensus Algorithm",
-//! 2014). `docs/measurements/elections.md` has the results, and the differences from the paper.
+//! This reproduces figure 16 of Ongaro and Ousterhout's paper ("In Search of an Understandable Consensus Algorithm",
+//! 2014). `docs/measurements/elections.md` lists the results and the differences from the paper.
 
 mod report;
 mod trial;
@@ -49,64 +49,66 @@ pub struct Args {
     pub late_us: u64,
 }
 
-/// Choice of election timeouts.
+/// The election settings under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Election {
-    /// Shortest timeout.
+    /// The minimum election timeout.
     pub timeout: Duration,
-    /// Greatest random addition to the timeout.
+    /// The maximum random time added to the timeout.
     pub spread: Duration,
-    /// Whether servers hold a pre-vote.
+    /// Whether pre-vote is enabled.
     pub pre_vote: bool,
 }
 
-/// Environment of the servers, the same for every election.
+/// The servers' environment, which is the same for every election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TrialConfig {
-    /// Range from which the latency of each link is drawn once, in microseconds.
+    /// The range of link latencies, in microseconds. Each link gets a fixed random latency in this range.
     pub latency_us: (u64, u64),
-    /// Greatest random delay of a message, in microseconds.
+    /// Maximum additional random delay of a message, in microseconds.
     pub jitter_us: u64,
-    /// Range of the duration of a disk write, in microseconds.
+    /// Range of disk write latencies, in microseconds.
     pub disk_us: (u64, u64),
-    /// Longest delay until a server notices a timeout, in microseconds.
+    /// Maximum delay before a server notices a timeout, in microseconds.
     pub late_us: u64,
-    /// Whether all servers have the same log. Otherwise only two of four can win.
+    /// Whether all servers have the same log. Otherwise only two of the four survivors can win.
     pub equal_logs: bool,
-    /// Time after which an election is given up.
+    /// The timeout for one election trial.
     pub timeout: Duration,
 }
 
 /// Results of all elections with the same timeouts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Point {
-    /// Choice of timeouts.
+    /// The election settings that were used.
     pub election: Election,
     /// Times without a leader.
     pub downtime: Sample,
-    /// Times from the start of the winner's term to its majority.
+    /// The durations of the winning rounds. Each runs from the start of the winner's term until the winner has a
+    /// majority.
     pub ballot: Sample,
-    /// Elections per thousand in which the first term had no leader.
+    /// The share of elections that needed more than one term, in thousandths.
     pub more_terms_permille: u64,
-    /// Elections per thousand in which the winner's timeout ran out more than once, or nobody won.
+    /// The share of elections that needed more than one attempt, in thousandths. In these elections, either the winner
+    /// timed out more than once or no server won.
     pub more_attempts_permille: u64,
 }
 
-/// Timeouts of the paper's upper graph: the same shortest timeout, with more and more randomness. In milliseconds.
+/// Timeout ranges in the paper's upper graph, in milliseconds. They have the same minimum and increasing randomness.
 const WIDTHS: [(u64, u64); 6] = [(150, 150), (150, 151), (150, 155), (150, 175), (150, 200), (150, 300)];
-/// Timeouts of the paper's lower graph: a timeout and its double. In milliseconds.
+/// Timeout ranges in the paper's lower graph, in milliseconds. Each maximum is twice the minimum.
 const SCALES: [(u64, u64); 5] = [(12, 24), (25, 50), (50, 100), (100, 200), (150, 300)];
 
-/// End of the time axis in the paper's upper graph.
+/// Time limit for one election, which matches the end of the time axis in the paper's upper graph.
 const TIMEOUT: Duration = Duration::from_secs(100);
 
-/// Greatest latency and duration of a write that may be requested.
+/// Maximum latency that the options accept, in microseconds.
 const LONGEST_US: u64 = 10_000_000;
 
 /// Runs the experiment, and returns its tables.
 ///
 /// # Errors
-/// If there is nothing to do, or the figure cannot be written. An error is a sentence.
+/// Returns an error message if the number of elections is zero or the figure cannot be written.
 pub fn conduct(args: &Args) -> Result<String, String> {
     if args.elections == 0 {
         return Err("--elections must be greater than 0".to_owned());
@@ -132,8 +134,8 @@ pub fn conduct(args: &Args) -> Result<String, String> {
     Ok(report::tables(args, &widths, &scales))
 }
 
-/// Holds this many elections with one choice of timeouts. The `n`th election has the same logs, links and disks for
-/// every choice.
+/// Runs `elections` trials with the given settings. The `n`th trial uses the same logs, links and disks regardless of
+/// the settings.
 #[must_use]
 pub fn hold_all(election: &Election, environment: &TrialConfig, seed: u64, elections: u64, jobs: usize) -> Point {
     let mut rng = Rng::seeded(seed);
@@ -153,7 +155,7 @@ pub fn hold_all(election: &Election, environment: &TrialConfig, seed: u64, elect
 }
 
 impl Election {
-    /// Returns timeouts from `low` to `high` milliseconds.
+    /// Returns settings with an election timeout between `low` and `high` milliseconds.
     #[must_use]
     pub fn between(low: u64, high: u64, pre_vote: bool) -> Self {
         let (timeout, longest) = (Duration::from_millis(low), Duration::from_millis(high));
@@ -204,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn longer_timeouts_are_longer_without_a_leader() {
+    fn longer_timeouts_increase_the_time_without_a_leader() {
         let medians = SCALES.map(|(low, high)| median(&point(low, high, true, 1)));
         assert!(medians.is_sorted_by(|shorter, longer| shorter < longer), "{medians:?}");
     }
@@ -214,8 +216,8 @@ mod tests {
         for pre_vote in [true, false] {
             let point = point(150, 300, pre_vote, 2);
             let least = point.downtime.percentile(0).unwrap();
-            // The crash comes up to 75 ms after the heartbeat. The rest of the timeout, two writes and two messages
-            // follow.
+            // The crash occurs up to 75 ms after the heartbeat. The election then takes the rest of the timeout, two
+            // writes and two messages.
             assert!(least >= Duration::from_millis(75 + 3 + 3 + 1), "{least:?}");
             assert!(point.downtime.percentile(50).unwrap() >= least + Duration::from_millis(20));
         }
@@ -231,7 +233,7 @@ mod tests {
         }
     }
 
-    /// Without pre-votes, servers whose logs are too short to win begin terms, too.
+    /// Without pre-votes, even servers whose logs are too short to win start new terms.
     #[test]
     fn pre_votes_avoid_futile_terms() {
         let (with, without) = (point(150, 300, true, 6), point(150, 300, false, 6));
@@ -247,8 +249,8 @@ mod tests {
         assert!(with * 10 < without, "{with:?} with pre-votes, {without:?} without");
     }
 
-    /// With pre-votes, different logs are not the worst case: they prevent two of four servers from becoming
-    /// candidates.
+    /// With pre-votes, elections need more attempts if all logs are equal. When log lengths differ, two of the four
+    /// servers cannot become candidates.
     #[test]
     fn equal_logs_allow_more_candidates() {
         let election = Election::between(150, 150, true);

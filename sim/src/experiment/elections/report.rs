@@ -1,4 +1,4 @@
-//! Tables and figure of the experiment.
+//! Formats the tables and the figure of the election experiment.
 
 use std::fmt::Write as _;
 

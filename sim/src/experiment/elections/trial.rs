@@ -1,8 +1,8 @@
-//! One election: the leader of five servers has crashed, and the other four elect a new one.
+//! A single election trial, in which the leader of five servers has crashed and the other four elect a new leader.
 //!
-//! The four are `lictor_core::raft::Raft`, the state machine that agents run. The last actions of the old leader are
-//! given: a heartbeat to all, and the crash. The network is the simulator's own, the disks write one thing after the
-//! other, and everything is a function of a seed.
+//! Each survivor is a `lictor_core::raft::Raft`, the same state machine that agents run. The old leader is scripted: it
+//! sends a heartbeat to all servers and then crashes. The trial uses the simulator's network. Each disk processes its
+//! writes sequentially. A seed determines all random choices.
 
 use std::collections::BTreeMap;
 
@@ -19,12 +19,12 @@ use crate::kernel::net::Net;
 use crate::kernel::rng::{RngExt as _, Stream, stream};
 use crate::plan::NetworkPlan;
 
-/// Size of the cluster, with the crashed leader.
+/// Size of the cluster, including the crashed leader.
 const SERVERS: usize = 5;
 /// The server that crashes. The others are 1 to 4.
 const OLD_LEADER: usize = 0;
 const OLD_TERM: Term = Term(2);
-/// Length of the shortest log, and the difference between the next ones.
+/// Length of the shortest log. Each other log is `LONGER_BY` entries longer than the previous one.
 const SHORTEST_LOG: u64 = 4;
 const LONGER_BY: u64 = 3;
 /// Time at which the old leader sends its last heartbeat.
@@ -33,14 +33,14 @@ const LAST_HEARTBEAT: Instant = Instant::from_millis(1);
 /// Result of an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// Time from the crash until there is a new leader, or `None` if there is none before the timeout.
+    /// Time from the crash until a new leader was elected, or `None` if the trial timed out.
     pub downtime: Option<Duration>,
-    /// Number of terms that were begun.
+    /// Number of terms that were started.
     pub terms: u64,
-    /// Number of times that the winner's timeout ran out. It is above one if an attempt failed for lack of votes or
-    /// pre-votes.
+    /// The number of times that the winner's election timeout expired. A value above 1 means that an earlier attempt
+    /// got too few votes or pre-votes.
     pub attempts: u64,
-    /// Time from the start of the winner's term to its majority.
+    /// Time that the winner needed to get a majority, measured from the start of its term.
     pub ballot: Option<Duration>,
 }
 
@@ -51,23 +51,23 @@ enum Event {
     Deliver { from: usize, to: usize, message: Message },
     /// A disk has completed this write.
     Synced { server: usize, seq: WriteSeq },
-    /// The timeout of a server runs out.
+    /// A server's timeout expires.
     Wake { server: usize },
 }
 
-/// Surviving server.
+/// A surviving server.
 struct Server {
     raft: Raft,
-    /// Random numbers for delays of the server's thread.
+    /// Random source for the scheduling delays of the server's thread.
     rng: Rng,
     disk_rng: Rng,
-    /// Time at which the disk has completed all its writes.
+    /// Time at which the disk finishes its last pending write.
     disk_free: Instant,
     last_seq: WriteSeq,
     /// Earliest scheduled wake-up.
     armed: Instant,
     attempts: u64,
-    /// Time at which the server last began a term.
+    /// Time at which the server last started a term.
     term_began: Instant,
 }
 
@@ -75,7 +75,7 @@ struct Trial<'a> {
     election: &'a Election,
     environment: &'a TrialConfig,
     now: Instant,
-    /// Events by time. Of two events at the same time, the one that was scheduled first comes first.
+    /// Pending events, ordered by time. Events with the same time keep their scheduling order.
     events: BTreeMap<(Instant, u64), Event>,
     scheduled: u64,
     net: Net,
@@ -83,7 +83,7 @@ struct Trial<'a> {
     first_victory: Option<usize>,
 }
 
-/// Holds one election.
+/// Runs one election trial.
 pub(super) fn hold(election: &Election, environment: &TrialConfig, seed: u64) -> Outcome {
     let mut rng = stream(seed, Stream::Plan);
     let crash = LAST_HEARTBEAT + rng.duration(Duration::ZERO, election.heartbeat_interval());
@@ -126,14 +126,14 @@ impl<'a> Trial<'a> {
         }
         trial.now = LAST_HEARTBEAT;
         for server in 1..SERVERS {
-            // The heartbeat commits no more than what all servers have, so it truncates no log.
+            // The heartbeat commits only entries that all servers have, so it truncates no log.
             let kind = MessageKind::Heartbeat { commit: Index(SHORTEST_LOG), round: Round(1) };
             trial.send(OLD_LEADER, server, &Message { term: OLD_TERM, kind });
         }
         trial
     }
 
-    /// Runs until there is a leader, or the time is over.
+    /// Runs until a leader is elected or the time `until` is reached.
     fn run(&mut self, until: Instant) {
         while self.first_victory.is_none()
             && let Some(((at, _), event)) = self.events.pop_first()
@@ -185,14 +185,14 @@ impl<'a> Trial<'a> {
     fn send(&mut self, from: usize, to: usize, message: &Message) {
         // The old leader has crashed.
         if to != OLD_LEADER {
-            // The size of a message matters only on narrow links, of which there are none here.
+            // Message size matters only on bandwidth-limited links, and this trial has none.
             for at in self.net.send(self.now, from, to, 0).arrivals.into_iter().flatten() {
                 self.schedule(at, Event::Deliver { from, to, message: message.clone() });
             }
         }
     }
 
-    /// Carries out the outputs of a server.
+    /// Processes a server's outputs.
     fn settle(&mut self, server: usize) {
         loop {
             self.write_and_note(server);
@@ -213,8 +213,8 @@ impl<'a> Trial<'a> {
             if grants.is_empty() {
                 break;
             }
-            // Without pre-votes, a server whose timeout runs out becomes a candidate at once, as if everybody had
-            // granted its pre-vote.
+            // To simulate raft without pre-votes, grant all pre-votes locally, so that a server becomes a candidate as
+            // soon as it times out.
             let now = self.now;
             for (from, term) in grants {
                 let grant = Message { term, kind: MessageKind::PreVoteReply { granted: true } };
@@ -231,7 +231,7 @@ impl<'a> Trial<'a> {
         }
     }
 
-    /// Closes the server's batch: sends its write to the disk, and records its events.
+    /// Ends the server's batch by submitting its write to the disk and recording its events.
     fn write_and_note(&mut self, server: usize) {
         let (now, disk_us) = (self.now, self.environment.disk_us);
         let this = self.server(server);
@@ -274,7 +274,8 @@ impl Server {
     }
 }
 
-/// Returns the persisted state of a server that voted for the old leader and has the first `length` of its entries.
+/// Returns the persisted state of a server that followed the old leader. The server has voted for that leader, and has
+/// the first `length` entries of the leader's log.
 fn follower_of_old_leader(length: u64) -> InitialState {
     let members = Configuration::new((0..SERVERS).map(|server| (peer(server), address(server, 0))));
     let founding = Entry { index: Index(1), term: Term(1), payload: Payload::Configuration(members) };
@@ -290,7 +291,7 @@ fn follower_of_old_leader(length: u64) -> InitialState {
 }
 
 impl Election {
-    /// Returns half of the shortest timeout, as in the paper.
+    /// Returns the heartbeat interval, which is half the minimum election timeout, as in the paper.
     pub(super) fn heartbeat_interval(&self) -> Duration {
         self.timeout / 2
     }

@@ -1,9 +1,9 @@
-//! False positives: members that process no messages for a while, again and again, and the members that are wrongly
-//! declared dead because of it.
+//! Measures false positives in failure detection while some members repeatedly stall. A false positive occurs when a
+//! healthy member is declared dead.
 //!
-//! This repeats the "interval" experiment of the Lifeguard paper (Dadgar, Phillips, Currey, 2018). C members fall
-//! silent at the same time for D, work for I, and fall silent again. While they are silent, they send nothing and
-//! process nothing that arrives, but their clocks go on.
+//! This reproduces the "interval" experiment in the Lifeguard paper (Dadgar, Phillips, Currey, 2018). C members stall
+//! simultaneously for a time D, run for a time I, and then stall again. A stalled member neither sends nor processes
+//! messages, but its clock keeps running.
 
 use lictor_core::gossip::Options;
 use lictor_core::rng::Rng;
@@ -19,56 +19,57 @@ pub const MEMBERS: usize = 128;
 /// Duration of a test, as in the paper.
 const TEST: Duration = Duration::from_secs(120);
 const WARM_UP: Duration = Duration::from_secs(3);
-/// Range of the time, after the beginning of the test, at which a healthy member dies.
+/// The earliest and latest time of the real failure in a test, measured from the start of the test. Each test kills one
+/// healthy member.
 const DEATH_AFTER: (Duration, Duration) = (Duration::from_secs(40), Duration::from_secs(60));
-/// Longest wait for the detection of a death, after the test or in a pool without slow members.
+/// The timeout for detecting a failure. It applies after a test has ended, and in pools without slow members.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Alternation of silence and work of the slow members.
+/// The pattern in which slow members alternately stall and run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rhythm {
-    /// Duration of the silence (D in the paper).
+    /// Duration of each stall (D in the paper).
     pub silent: Duration,
-    /// Duration of the work in between (I in the paper).
+    /// Running time between stalls (I in the paper).
     pub working: Duration,
 }
 
 /// Result of one test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// Number of times that any member declared a healthy one dead.
+    /// Number of times that any member declared a healthy member dead.
     pub false_positives: u64,
-    /// Number of those declarations by healthy members.
+    /// Number of false positives that healthy members raised.
     pub by_healthy: u64,
-    /// Time from the death of a healthy member until a healthy one declared it.
+    /// Time until the real failure was first detected. Only detections by healthy members count.
     pub first: Option<Duration>,
-    /// Time until all healthy members knew of it.
+    /// Time from the failure until all healthy members knew of it.
     pub known: Option<Duration>,
     /// Packets sent during the test.
     pub packets: u64,
-    /// Bytes of those packets.
+    /// Bytes sent during the test.
     pub bytes: u64,
 }
 
-/// Sum of all tests with one setting and one number of slow members.
+/// The combined results of several tests. The tests share the same configuration and the same number of slow members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Total {
     /// Number of false positives.
     pub false_positives: u64,
-    /// Number of false positives at healthy members.
+    /// Number of false positives that healthy members raised.
     pub by_healthy: u64,
-    /// Detection time of each test.
+    /// For each test, the time until the failure was first detected.
     pub first: Sample,
-    /// Time until all healthy members knew, for each test.
+    /// For each test, the time until all healthy members knew of the failure.
     pub known: Sample,
-    /// Number of packets.
+    /// Number of packets sent.
     pub packets: u64,
-    /// Number of bytes.
+    /// Number of bytes sent.
     pub bytes: u64,
 }
 
 impl Total {
-    /// Sums up the results of tests.
+    /// Combines the results of several tests.
     #[must_use]
     pub fn of(outcomes: &[Outcome]) -> Self {
         let sum = |count: fn(&Outcome) -> u64| outcomes.iter().map(count).sum();
@@ -83,8 +84,8 @@ impl Total {
     }
 }
 
-/// Runs each rhythm this many times, with `slow` slow members. The `n`th test has the same members, latencies and
-/// deaths for all options.
+/// Runs `repetitions` tests for each stall pattern. `slow` is the number of slow members. The `n`th test uses the same
+/// members, latencies and failures regardless of `options`.
 #[must_use]
 pub(super) fn test_all(
     options: &Options,
@@ -118,7 +119,7 @@ fn test(options: &Options, slow: usize, rhythm: Rhythm, seed: u64) -> Outcome {
     let mut next = begun;
     while next < end {
         network.run_past(death, next, |network| network.kill(victim));
-        // The silence ends with the test: all members work from then on.
+        // The last stall ends with the test, after which all members run normally.
         let until = (next + rhythm.silent).min(end);
         slow.iter().for_each(|member| network.block(*member, until));
         next = until + rhythm.working;
@@ -139,12 +140,13 @@ fn test(options: &Options, slow: usize, rhythm: Rhythm, seed: u64) -> Outcome {
     Outcome { false_positives, by_healthy, first, known, packets, bytes }
 }
 
-/// Number of members that die one after another in each pool without slow members, and the pause from when all know of
-/// one death to the next.
+/// The number of failures in each pool without slow members. The members fail one at a time. Once all members have
+/// detected a failure, the next failure follows after `BETWEEN_DEATHS`.
 const DEATHS: usize = 8;
 const BETWEEN_DEATHS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(6));
 
-/// Returns how soon a death is detected by any member, and by all, in this many pools without slow members.
+/// Measures failure detection in pools without slow members. `pools` is the number of pools. Returns two samples: the
+/// time until the first member detected each failure, and the time until all members did.
 #[must_use]
 pub(super) fn quiet_deaths(options: &Options, pools: u64, seed: u64, jobs: usize) -> (Sample, Sample) {
     let mut rng = Rng::seeded(seed);
@@ -159,20 +161,20 @@ fn deaths(options: &Options, seed: u64) -> Vec<(Option<Duration>, Option<Duratio
     network.run(Instant::ZERO + WARM_UP);
     let mut all = Vec::new();
     for gone in 1..=DEATHS {
-        // Names have no meaning, so the members may as well die in order.
+        // Members are interchangeable, so they can fail in order.
         let (victim, died) = (gone - 1, network.now);
         network.seen.clear();
         network.kill(victim);
         all.push(network.death_noticed(victim, died, MEMBERS - gone, |_| true, died + TIMEOUT));
-        // Waits until nobody broadcasts the death any more.
+        // Wait until the failure is no longer being broadcast.
         network.run(network.now + rng.duration(BETWEEN_DEATHS.0, BETWEEN_DEATHS.1));
     }
     all
 }
 
 impl Network {
-    /// Runs until `wanted` of the members that `count` selects have detected a death, or until `until`. Returns the
-    /// time to the first and to the last detection.
+    /// Runs until `wanted` members have detected the failure of `victim`, but not past the time `until`. The predicate
+    /// `count` selects the members whose detections count. Returns the delays of the first and the last detection.
     fn death_noticed(
         &mut self,
         victim: usize,
@@ -194,7 +196,7 @@ impl Network {
         }
     }
 
-    /// Runs until `until`, and calls `act` at `at` if that lies on the way.
+    /// Runs the network up to the time `until`. Calls `act` at the time `at`, if the run passes that time.
     fn run_past(&mut self, at: Instant, until: Instant, act: impl FnOnce(&mut Self)) {
         if self.now < at && at <= until {
             self.run(at);
@@ -223,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn lifeguard_prevents_false_positives_of_slow_members() {
+    fn lifeguard_prevents_false_positives_caused_by_slow_members() {
         let rhythms = [rhythm(16_384, 64)];
         let plain = Options { awareness_max: 1, suspicion_max_mult: 1, buddy: false, ..Options::default() };
         let with = test_all(&Options::default(), 8, &rhythms, 1, 1, 1);

@@ -1,7 +1,8 @@
 //! Measurements of gossip: dissemination time, failure detection time, and false positives with slow members.
 //!
-//! The last part is the experiment of the Lifeguard paper (Dadgar, Phillips, Currey: "Lifeguard: Local Health Awareness
-//! for More Accurate Failure Detection", 2018). `docs/measurements/gossip.md` has the results.
+//! The false positive measurement reproduces the experiment in the Lifeguard paper (Dadgar, Phillips, Currey:
+//! "Lifeguard: Local Health Awareness for More Accurate Failure Detection", 2018). `docs/measurements/gossip.md` lists
+//! the results.
 
 mod anomalies;
 mod network;
@@ -41,48 +42,49 @@ pub struct Args {
     pub repetitions: u64,
 }
 
-/// Smallest pool.
+/// Size of the smallest pool.
 const SMALLEST: usize = 8;
-/// Number of members that are simulated at each size, in pools of that size …
+/// The target number of members to simulate for each pool size, summed over all pools of that size.
 const MEMBERS_PER_SIZE: usize = 8_192;
-/// … but not in more pools than this.
-const MOST_POOLS: usize = 40;
+/// Maximum number of pools of one size.
+const MAX_POOLS: usize = 40;
 /// Pools with more members than this are simulated one at a time, to save memory.
 const LARGE: usize = 2_048;
 
-/// Numbers of slow members.
+/// The numbers of slow members to test.
 const SLOW: [usize; 5] = [1, 4, 8, 16, 32];
-/// Durations of their silence, in milliseconds: some of those in the paper.
+/// The stall durations of slow members, in milliseconds. These are a subset of the paper's values.
 const SILENT_MS: [u64; 3] = [2_048, 8_192, 32_768];
-/// Durations of their work in between, in milliseconds: some of those in the paper.
+/// How long slow members run between stalls, in milliseconds. These are a subset of the paper's values.
 const WORKING_MS: [u64; 2] = [64, 1_024];
 
-/// Setting of gossip.
+/// A named gossip configuration.
 #[derive(Clone, Debug)]
 pub struct Setting {
-    /// Name in the tables.
+    /// The name shown in the tables.
     pub name: String,
     /// Gossip options.
     pub options: Options,
 }
 
-/// Results of one setting.
+/// The results for one configuration.
 #[derive(Clone, Debug)]
 pub struct Row {
-    /// The setting.
+    /// The configuration that was tested.
     pub setting: Setting,
     /// Results by the number of slow members.
     pub by_slow: Vec<(usize, Total)>,
-    /// Sum of these results.
+    /// The results for all numbers of slow members combined.
     pub total: Total,
-    /// Without slow members: time from a death until any member declared it, and until all knew of it.
+    /// The failure detection times in pools without slow members. The first sample measures how long the first member
+    /// took to detect a failure. The second sample measures how long all members took.
     pub quiet: (Sample, Sample),
 }
 
 /// Runs the experiment, and returns its tables.
 ///
 /// # Errors
-/// If a figure cannot be written. An error is a sentence.
+/// Returns an error message if a figure cannot be written.
 pub fn conduct(args: &Args) -> Result<String, String> {
     let jobs = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let mut text = String::new();
@@ -99,7 +101,7 @@ pub fn conduct(args: &Args) -> Result<String, String> {
     Ok(text)
 }
 
-/// Tells what is measured next. Nobody need listen.
+/// Prints a progress message to standard error, ignoring write errors.
 fn progress(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
@@ -109,7 +111,7 @@ fn sizes(args: &Args, jobs: usize) -> Vec<Point> {
         std::iter::successors(Some(SMALLEST), |size| size.checked_mul(2)).take_while(|size| *size <= args.largest);
     sizes
         .map(|size| {
-            let pools = (MEMBERS_PER_SIZE / size).clamp(2, MOST_POOLS) as u64;
+            let pools = (MEMBERS_PER_SIZE / size).clamp(2, MAX_POOLS) as u64;
             let jobs = if size > LARGE { 1 } else { jobs };
             progress(&format!("pools of {size} members …"));
             spread::measure(size, pools, args.seed, jobs, &Options::default())
@@ -117,8 +119,8 @@ fn sizes(args: &Args, jobs: usize) -> Vec<Point> {
         .collect()
 }
 
-/// Returns plain SWIM, each part of Lifeguard alone, and all parts together; then Lifeguard with other suspicion
-/// timeouts.
+/// Returns the configurations to compare: plain SWIM, each Lifeguard component alone, full Lifeguard, and Lifeguard
+/// with other suspicion timeouts.
 fn settings() -> Vec<Setting> {
     let lifeguard = Options::default();
     let swim = Options { awareness_max: 1, suspicion_max_mult: 1, buddy: false, ..lifeguard.clone() };
@@ -157,7 +159,7 @@ fn run(setting: Setting, args: &Args, jobs: usize) -> Row {
     Row { setting, by_slow, total, quiet }
 }
 
-/// Number of pools without slow members, for each setting.
+/// Number of pools to simulate for each configuration when no member is slow.
 const QUIET_POOLS: u64 = 40;
 
 fn write_figure(folder: Option<&Path>, name: &str, figure: &Figure) -> Result<(), String> {

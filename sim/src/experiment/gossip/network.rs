@@ -1,8 +1,8 @@
-//! Gossip state machines on an in-memory network: links with a latency, a clock that jumps from one event to the next,
-//! and members that die, or whose messages are delayed for a while.
+//! An in-memory network of gossip state machines for the experiments. Links have latency, the clock jumps from one
+//! event to the next, and members can fail or have their messages delayed.
 //!
-//! The state machines are `lictor_core::gossip::Gossip`, which agents run, without an agent around them, so that a few
-//! thousand fit into one process.
+//! Each member is a `lictor_core::gossip::Gossip`, the same state machine that agents run. It runs without an agent, so
+//! that several thousand members fit in one process.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -23,7 +23,7 @@ use crate::kernel::rng::{RngExt as _, Stream, stream};
 /// Latency of a packet, in microseconds.
 const LATENCY_US: (u64, u64) = (500, 1_500);
 
-/// Observation of a member.
+/// A gossip event observed by one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Observation {
     pub(super) at: Instant,
@@ -32,7 +32,7 @@ pub(super) struct Observation {
     pub(super) what: ObservationKind,
 }
 
-/// What a member observes.
+/// The kind of an observation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ObservationKind {
     /// A member is suspected.
@@ -44,11 +44,11 @@ pub(super) enum ObservationKind {
 }
 
 struct Member {
-    /// `None` once the member is dead.
+    /// The member's state machine, or `None` after the member has been killed.
     gossip: Option<Box<Gossip>>,
-    /// The wake-up that counts. Others that are scheduled do not.
+    /// The time of the member's next wake-up. Wake-ups that were scheduled for any other time are ignored.
     armed: Instant,
-    /// Until then nothing that the member sends leaves it, and it processes nothing that arrives.
+    /// The end of the member's stall. Its incoming and outgoing messages are held back until then.
     blocked_until: Instant,
 }
 
@@ -59,7 +59,7 @@ enum Event {
     Wake { member: usize },
 }
 
-/// Event with its time. Of two events at the same time, the one that was scheduled first comes first.
+/// A scheduled event. Events are ordered by time, and events with the same time keep their scheduling order.
 struct Scheduled {
     key: Reverse<(Instant, u64)>,
     event: Event,
@@ -85,7 +85,7 @@ impl Ord for Scheduled {
     }
 }
 
-/// Pool of members that all know each other from the beginning.
+/// A gossip pool whose members all know each other from the start.
 pub(super) struct Network {
     pub(super) now: Instant,
     /// Observations of all members.
@@ -116,7 +116,7 @@ impl Network {
             let mut gossip = Gossip::new(options.clone(), me, rng, network.now)
                 .expect("the member name should be within the length limit");
             if size > 1 {
-                // This simulates a join. A member that was alone does not pass on the state that it receives first.
+                // Simulate a join. A member without peers does not rebroadcast the first state that it receives.
                 let introducer = usize::from(number == 0);
                 gossip.handle_stream(network.now, address(introducer), &introduction(size, introducer, options));
                 while gossip.poll_transmit().is_some() {}
@@ -137,7 +137,8 @@ impl Network {
         self.members[member].gossip.is_some()
     }
 
-    /// Carries out the next event up to `until`. If there is none, moves the clock there and returns false.
+    /// Processes the next event at or before `until`. If there is none, advances the clock to `until` and returns
+    /// false.
     pub(super) fn step(&mut self, until: Instant) -> bool {
         match self.events.peek() {
             Some(Scheduled { key: Reverse((at, _)), .. }) if *at <= until => self.now = *at,
@@ -176,12 +177,12 @@ impl Network {
         });
     }
 
-    /// Kills a member without notice.
+    /// Kills a member without notifying the others.
     pub(super) fn kill(&mut self, member: usize) {
         self.members[member].gossip = None;
     }
 
-    /// Delays a member's messages, in and out, until then. Its clock goes on, so that it sees itself unanswered.
+    /// Delays a member's incoming and outgoing messages until `until`. Its clock keeps running, so its probes time out.
     pub(super) fn block(&mut self, member: usize, until: Instant) {
         self.members[member].blocked_until = until;
     }
@@ -274,7 +275,7 @@ fn number_of(address: SocketAddr) -> usize {
     }
 }
 
-/// Returns a push/pull message of one member in which all members are alive.
+/// Returns a push/pull message from `introducer` that lists all members as alive.
 fn introduction(size: usize, introducer: usize, options: &Options) -> Bytes {
     let tags = Arc::new(Tags::new());
     let record = |number: usize| Record {
@@ -334,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_numbers() {
+    fn member_numbers_round_trip_through_addresses() {
         for number in [0, 7, 300, 70_000] {
             assert_eq!(number_of(address(number)), number);
         }

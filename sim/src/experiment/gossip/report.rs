@@ -1,4 +1,4 @@
-//! Tables and figures of the experiment.
+//! Formats the tables and figures of the gossip experiment.
 
 use std::fmt::Write as _;
 
@@ -95,11 +95,12 @@ pub(super) fn size_tables(args: &Args, points: &[Point]) -> String {
     text
 }
 
-/// Returns the theoretical median time from the firing of an event until all members have it, in milliseconds.
+/// Returns the theoretical median time that an event needs to reach all members, in milliseconds.
 ///
-/// A member that receives something new tells three others at once. This wave travels as fast as the network, in log₃ n
-/// steps, and misses a share of the members that solves s = e^(−3 (1 − s)). Then the members that have it tell three
-/// more every 200 ms, each time missing the same share of the rest, until the last one is reached in half of all cases.
+/// A member that receives a new event immediately forwards it to three others. This first wave travels at network speed
+/// in log₃ n steps. It misses a fraction s of the members, where s = e^(−3 (1 − s)). Every 200 ms after that, each
+/// informed member sends the event to three more members. Each such round misses the same fraction of the remaining
+/// members. The result is the time by which all members have been reached with 50 % probability.
 fn spreading(size: usize) -> f64 {
     let left_out: f64 = (0..50).fold(0.5, |left: f64, _| (-3.0 * (1.0 - left)).exp());
     let size = size as f64;
@@ -107,14 +108,17 @@ fn spreading(size: usize) -> f64 {
     size.ln() / 3_f64.ln() + 200.0 * rounds.max(0.0)
 }
 
-/// Returns the theoretical time from a death to its declaration, in seconds: the wait for the next probe of the dead
-/// member, which somebody sends with a probability of 1 − 1/e in each second; one second until the probe is given up;
-/// and the shortest suspicion.
+/// Returns the theoretical time that it takes to declare a failed member dead, in seconds. This time is the sum of:
+///
+/// - the wait for the next probe of the member, which occurs with a probability of 1 − 1/e in each second;
+/// - one second for the probe to time out;
+/// - the minimum suspicion timeout.
 fn detection(size: usize) -> f64 {
     1.0 / (1.0 - (-1.0_f64).exp()) - 0.5 + 1.0 + 4.0 * (size as f64).log10().max(1.0)
 }
 
-/// Returns times against the pool size on a logarithmic axis, on which a logarithm is a straight line.
+/// Returns a figure of times against pool size. The size axis is logarithmic, so logarithmic growth appears as a
+/// straight line.
 pub(super) fn size_figure(points: &[Point]) -> Figure {
     let line = |name: &str, y: &dyn Fn(&Point) -> Option<f64>| Line {
         name: name.to_owned(),
@@ -159,7 +163,7 @@ fn ratio(base: u64, count: u64) -> String {
     if count == 0 { "∞".to_owned() } else { format!("{:.1}", base as f64 / count as f64) }
 }
 
-/// Returns false positives and detection times by setting.
+/// Returns the tables of false positives and detection times for each configuration.
 pub(super) fn lifeguard_tables(args: &Args, rows: &[Row]) -> String {
     let each = args.repetitions * (SILENT_MS.len() * WORKING_MS.len()) as u64;
     let mut text = format!(
@@ -241,7 +245,7 @@ pub(super) fn lifeguard_tables(args: &Args, rows: &[Row]) -> String {
     text
 }
 
-/// Returns false positives against the number of slow members.
+/// Returns a figure of false positives against the number of slow members.
 pub(super) fn lifeguard_figure(rows: &[Row]) -> Figure {
     let lines = |count: fn(&super::Total) -> u64| -> Vec<Line> {
         let line = |row: &Row| Line {

@@ -1,4 +1,4 @@
-//! Dissemination time of events, and detection time of deaths, in pools of different sizes.
+//! Measures event dissemination time and failure detection time in pools of different sizes.
 
 use lictor_core::gossip::Options;
 use lictor_core::rng::Rng;
@@ -13,47 +13,49 @@ use crate::kernel::rng::{Stream, stream};
 const WARM_UP: Duration = Duration::from_secs(3);
 /// Number of events in each pool.
 const EVENTS: usize = 10;
-/// Time after which an event that has not reached all members is given up.
+/// Maximum wait for an event to reach all members.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time after which nobody broadcasts an event any more.
+/// How long an event keeps being broadcast.
 const BROADCASTS_END: Duration = Duration::from_secs(3);
-/// Time after which a death that not all members have detected is given up.
+/// Maximum wait for all members to detect a failure.
 const DEATH_TIMEOUT: Duration = Duration::from_secs(300);
-/// Number of members per simultaneous death, up to [`MOST_DEATHS`].
+/// The ratio of members to failures in each round. At most `MAX_DEATHS` members fail in one round.
 const MEMBERS_PER_DEATH: usize = 64;
-const MOST_DEATHS: usize = 8;
-/// Number of rounds of deaths in each pool.
+const MAX_DEATHS: usize = 8;
+/// Number of rounds of failures in each pool.
 const DEATH_ROUNDS: usize = 2;
 
-/// Results of one pool size.
+/// The results for one pool size.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Point {
     /// Number of members.
     pub size: usize,
-    /// Time from the firing of an event until half of the members had it.
+    /// Time from firing an event until half of the members had received it.
     pub half: Sample,
-    /// Time until 99 % had it.
+    /// Time from firing an event until 99 % of the members had received it.
     pub most: Sample,
-    /// Time until all had it.
+    /// Time from firing an event until all members had received it.
     pub all: Sample,
-    /// Number of events that took longer than broadcasts do: the last member received them by push/pull.
+    /// The number of events that the broadcasts did not deliver to every member. The last member received these events
+    /// by push/pull.
     pub by_exchange: usize,
-    /// Time from a death until any member suspected it.
+    /// Time from a member's failure until it was first suspected.
     pub suspected: Sample,
-    /// Time until any member declared it.
+    /// Time from a member's failure until it was first declared dead.
     pub first: Sample,
-    /// Time until all knew of it.
+    /// Time from a member's failure until all members knew of it.
     pub known: Sample,
-    /// Packets per member and second, on average, in thousandths.
+    /// Average packets per member per second, multiplied by 1,000.
     pub packets_millis: u64,
 }
 
-/// Times of one event: until half, 99 %, and all members had it.
+/// The times that an event took to reach half, 99 % and all of the members.
 type Spread = [Option<Duration>; 3];
-/// Times of one death: until any member suspected it, any declared it, and all knew of it.
+/// The times of the three stages of failure detection: the member is first suspected, the member is first declared
+/// dead, and all members know of the failure.
 type Detection = [Option<Duration>; 3];
 
-/// Measures this many pools of one size.
+/// Measures `pools` pools of `size` members each.
 #[must_use]
 pub(super) fn measure(size: usize, pools: u64, seed: u64, jobs: usize, options: &Options) -> Point {
     let mut rng = Rng::seeded(seed ^ size as u64);
@@ -87,7 +89,7 @@ fn observe(size: usize, seed: u64, options: &Options) -> (Vec<Spread>, Vec<Detec
 }
 
 fn spread_one(network: &mut Network, rng: &mut Rng) -> Spread {
-    // At a random moment, after the last event is forgotten.
+    // Fire at a random time after the previous event's broadcasts have ended.
     let pause = Duration::from_secs(3) + rng.duration(Duration::ZERO, Duration::from_secs(1));
     network.run(network.now + pause);
     network.seen.clear();
@@ -105,14 +107,15 @@ fn spread_one(network: &mut Network, rng: &mut Rng) -> Spread {
     [50, 99, 100].map(|percent| arrivals.get((size * percent).div_ceil(100) - 1).copied())
 }
 
-/// Counts user events. Before the first death there are no other observations, so the total is enough, and fast.
+/// Counts the observed user events. Before the first failure, all observations are user events, so the count is the
+/// length of the list.
 fn count_events(seen: &[Observation]) -> usize {
     debug_assert!(seen.iter().all(|seen| seen.what == ObservationKind::Event));
     seen.len()
 }
 
 fn detect_some(network: &mut Network, rng: &mut Rng) -> Vec<Detection> {
-    let count = (network.size() / MEMBERS_PER_DEATH).clamp(1, MOST_DEATHS);
+    let count = (network.size() / MEMBERS_PER_DEATH).clamp(1, MAX_DEATHS);
     network.run(network.now + rng.duration(Duration::from_secs(5), Duration::from_secs(6)));
     let mut dead: Vec<usize> = Vec::new();
     while dead.len() < count {
@@ -159,7 +162,7 @@ mod tests {
         }
         assert!(point.half.percentile(50) < point.all.percentile(50));
         assert!(point.suspected.percentile(50) < point.first.percentile(50));
-        // A suspicion lasts at least four seconds here, so nobody is declared dead sooner.
+        // A suspicion lasts at least four seconds here, so no member is declared dead sooner.
         assert!(point.first.percentile(0).is_some_and(|least| least >= Duration::from_secs(4)));
     }
 }

@@ -53,14 +53,14 @@ async fn exchange(agent: SocketAddr, mut request: Request<Bytes>) -> HttpResult 
     });
     let mut connection = Some(Box::pin(connection));
     let response = poll_fn(|context| {
-        // The response reports any error of the connection.
+        // The response future reports any connection error.
         connection.take_if(|connection| connection.as_mut().poll(context).is_ready());
         response.as_mut().poll(context)
     });
     response.await.map_err(io::Error::other)
 }
 
-/// The client library's access to madsim's TCP, time and tasks.
+/// The client library's transport on madsim, which provides TCP, timers and task spawning.
 pub(super) struct Transport {
     agent: SocketAddr,
     time: TimeHandle,

@@ -1,4 +1,4 @@
-//! Damage of files: a durable bit changes, or a file loses its end, its content or itself.
+//! Damages the files on a simulated disk by flipping a durable bit, or by zeroing, truncating or deleting data.
 
 use std::fmt::Debug;
 
@@ -19,24 +19,24 @@ pub(crate) trait Damage: Debug {
     fn inflict(&self, disk: &mut Disk, rng: &mut Rng) -> Option<(FileName, u64)>;
 }
 
-/// A bit that changes in one of the files that `concerns` selects.
+/// Damage that flips one bit in a file. The `concerns` predicate selects the eligible files.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BitFlip {
-    /// Returns whether a file may be hit.
+    /// Returns whether the named file may be damaged.
     pub(crate) concerns: fn(&str) -> bool,
 }
 
-/// A file that is cut, emptied or deleted, with all later segments of the log.
+/// Damage that truncates, empties or deletes a file. Deleting a log segment also deletes all later segments.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LostFile {
-    /// Returns whether a file may be hit.
+    /// Returns whether the named file may be damaged.
     pub(crate) concerns: fn(&str) -> bool,
 }
 
-/// An end of the log that reads as zeros, while its files are as long as they were.
+/// Damage that overwrites the tail of the log with zeros without changing the file lengths.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ZeroedEnd {
-    /// The end that is lost.
+    /// The part of the log to overwrite.
     pub(crate) end: LogPart,
 }
 
@@ -52,11 +52,11 @@ impl Damage for ZeroedEnd {
         }
         used.retain(|(_, used)| *used > 0);
         let total: u64 = used.iter().map(|(_, used)| used).sum();
-        // The place varies a little, as it may lie within a write or between two.
-        let vague = rng.below(total / 16 + 1);
+        // Vary the offset, so that it can fall inside a write or between two writes.
+        let jitter = rng.below(total / 16 + 1);
         let mut left = match self.end {
-            LogPart::Half => total / 2 + vague,
-            LogPart::Tenth => total * 9 / 10 + vague,
+            LogPart::Half => total / 2 + jitter,
+            LogPart::Tenth => total * 9 / 10 + jitter,
             LogPart::TwoSegments => {
                 let (last, before) = (used.last()?.1, used.iter().rev().nth(1)?.1);
                 total - last - rng.below(before) - 1
@@ -113,8 +113,8 @@ impl Disk {
         (!names.is_empty()).then(|| names.swap_remove(rng.below(names.len() as u64) as usize))
     }
 
-    /// Cuts a file, and removes the segments of the log after it. Without the segments, a snapshot is removed as a
-    /// whole.
+    /// Truncates a log segment at the offset `at`, and deletes all later segments. Any other kind of file, such as a
+    /// snapshot, is deleted entirely.
     pub(crate) fn remove_from(&mut self, name: &str, at: u64) {
         if wal::segment_number(name).is_some() {
             self.delete_segments_after(name);

@@ -1,14 +1,14 @@
-//! A file: its durable content, and the changes since.
+//! A file on the simulated disk, modelled as durable content plus a list of unsynced changes.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lictor_core::rng::Rng;
 
-/// Unit that disks write as a whole.
+/// The size of a sector, the unit that a disk writes atomically.
 pub(super) const SECTOR: u64 = 512;
 
-/// Change of a file that may not be durable yet.
+/// A change to a file that may not be durable yet.
 #[derive(Clone, Debug)]
 pub(super) enum Change {
     Write { offset: u64, bytes: Bytes },
@@ -16,7 +16,7 @@ pub(super) enum Change {
     Extend { size: u64 },
 }
 
-/// How much of the unsynced changes survives a power loss.
+/// Which of the unsynced changes survive a power loss.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Survival {
     /// Nothing survives.
@@ -40,7 +40,7 @@ impl Survival {
     }
 }
 
-/// Bytes, followed by zeros up to the length.
+/// The content of a file: `bytes`, padded with zeros up to `length`.
 #[derive(Clone, Debug, Default)]
 struct Content {
     bytes: Vec<u8>,
@@ -72,13 +72,15 @@ impl Content {
     }
 }
 
-/// A file. Programs see it unless `removed`. It has a durable directory entry if `linked`.
+/// A simulated file. The file is visible to programs unless `removed` is set. Its directory entry is durable if
+/// `linked` is set.
 #[derive(Clone, Debug, Default)]
 pub(super) struct File {
     durable: Content,
     /// Unsynced changes, in order.
     pending: Vec<Change>,
-    /// Content that was read last, if nothing changed since. Most of a log does not change.
+    /// The result of the last read, cleared when the file changes. Caching pays off because most log segments never
+    /// change.
     cached: Option<Bytes>,
     length: u64,
     linked: bool,
@@ -109,7 +111,7 @@ impl File {
         self.length
     }
 
-    /// Returns the content that a program reads.
+    /// Returns the content that a program would read, including unsynced changes.
     pub(super) fn read(&mut self) -> Bytes {
         if let Some(cached) = &self.cached {
             return cached.clone();
@@ -139,12 +141,13 @@ impl File {
         !self.removed
     }
 
-    /// Returns the end of what was written, without the zeros behind it.
+    /// Returns the length of the durable content, excluding trailing zeros.
     pub(super) fn used(&self) -> u64 {
         self.durable.bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last as u64 + 1)
     }
 
-    /// Turns durable bytes from a sector on into zeros. Returns the first that was none before.
+    /// Zeroes all durable bytes from the given sector onward. Returns the offset of the first byte that changed, if
+    /// any.
     pub(super) fn zero_from(&mut self, sector: u64) -> Option<u64> {
         let from = usize::try_from(sector * SECTOR)
             .expect("a simulated file offset should fit in a usize")
@@ -155,7 +158,7 @@ impl File {
         Some((from + first) as u64)
     }
 
-    /// Flips one durable bit, mostly where something was written. Returns its offset.
+    /// Flips one durable bit, usually in the written part of the file. Returns the offset of the changed byte.
     pub(super) fn flip_bit(&mut self, rng: &mut Rng) -> Option<u64> {
         let written = self.durable.bytes.len() as u64;
         let range = if written > 0 && !rng.one_in(16) { written } else { self.durable.length };
@@ -194,7 +197,8 @@ impl File {
         }
         self.removed = false;
         self.linked = true;
-        // The content of each sector is decided on its own. The length of the file follows from one cut for all.
+        // Each sector's content survives independently, but a single cutoff in the pending changes determines the
+        // file's length.
         let length = pending[..cut].iter().fold(self.durable.length, length_after);
         let mut seen = BTreeMap::new();
         for (n, change) in pending.iter().enumerate() {
@@ -221,7 +225,7 @@ impl File {
         for (offset, bytes) in sectors {
             self.durable.write(offset, &bytes);
         }
-        // The length may have been written before or after the data that made the file grow.
+        // The new length may have reached the disk before or after the data that extended the file.
         self.durable.length = if torn { longest.1.min(length.max(self.durable.bytes.len() as u64)) } else { length };
         self.durable
             .bytes
@@ -231,7 +235,8 @@ impl File {
     }
 }
 
-/// Returns the content of each changed sector, after as many changes as it has seen.
+/// Returns the offset and the surviving content of each changed sector. For each sector, `seen` gives the number of
+/// pending changes to apply.
 fn surviving_sectors(durable: &Content, pending: &[Change], seen: &BTreeMap<u64, usize>) -> Vec<(u64, Vec<u8>)> {
     let one = |(sector, seen): (&u64, &usize)| {
         let start = sector * SECTOR;
@@ -252,7 +257,8 @@ fn surviving_sectors(durable: &Content, pending: &[Change], seen: &BTreeMap<u64,
     seen.iter().map(one).collect()
 }
 
-/// Copies the overlap of `written` at `offset` with the sector at `start` into the sector.
+/// Copies the overlapping part of a write into a sector. `start` is the sector's file offset, and `offset` is the file
+/// offset of `written`.
 fn overlay(sector: &mut [u8], start: u64, offset: u64, written: &[u8]) {
     let end = start + sector.len() as u64;
     let (from, to) = (offset.max(start), (offset + written.len() as u64).min(end));

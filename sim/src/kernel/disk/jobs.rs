@@ -1,4 +1,5 @@
-//! File tasks: changes beside the log's writes, one task after the other.
+//! Runs file tasks on the simulated disk, one at a time. A file task is any disk operation other than a write to the
+//! raft log.
 
 use bytes::Bytes;
 use lictor_core::id::JobId;
@@ -9,7 +10,8 @@ use super::Disk;
 use super::file::{Change, File, SECTOR};
 
 impl Disk {
-    /// Submits a file task. Returns true if none was in progress: then [`Self::begin_job`] is due.
+    /// Queues a file task. Returns true if no other task is queued or running, in which case the caller must call
+    /// [`Self::begin_job`].
     pub(crate) fn submit_job(&mut self, job: Job) -> bool {
         self.jobs.push_back(job);
         !self.is_at_job && self.jobs.len() == 1
@@ -23,12 +25,12 @@ impl Disk {
         Some(job.ops.iter().map(|op| if let FileOp::Write { bytes, .. } = op { bytes.len() } else { 0 }).sum())
     }
 
-    /// Completes the file task. It is durable, unless the disk was full.
+    /// Completes the current file task. Its changes are durable unless the disk was full.
     pub(crate) fn complete_job(&mut self) -> Option<(JobId, JobOutcome)> {
         let job = self.jobs.pop_front()?;
         self.is_at_job = false;
         for op in &job.ops {
-            if !self.apply_if_room(op) {
+            if !self.apply_if_space(op) {
                 return Some((job.id, JobOutcome::NoRoom));
             }
         }
@@ -38,41 +40,42 @@ impl Disk {
         Some((job.id, JobOutcome::Done))
     }
 
-    /// Ends the file task without an effect if it is such a one, as on a disk that is full for a moment.
-    pub(crate) fn refuse_job_if(&mut self, is_such: impl FnOnce(&Job) -> bool) -> Option<(JobId, JobOutcome)> {
-        let job = self.jobs.pop_front_if(|job| is_such(job))?;
+    /// Fails the current file task if it matches `predicate`, without applying any of its changes. This simulates a
+    /// disk that is briefly full.
+    pub(crate) fn refuse_job_if(&mut self, predicate: impl FnOnce(&Job) -> bool) -> Option<(JobId, JobOutcome)> {
+        let job = self.jobs.pop_front_if(|job| predicate(job))?;
         self.is_at_job = false;
         Some((job.id, JobOutcome::NoRoom))
     }
 
-    /// Simulates the death of the process. Of the task in progress, some changes had been made, the last of them in
-    /// part.
-    pub(super) fn break_off_jobs(&mut self, rng: &mut Rng) {
+    /// Simulates a process crash. Applies a random prefix of the current task's operations, possibly ending in a
+    /// partial write, and drops all queued tasks.
+    pub(super) fn abort_jobs(&mut self, rng: &mut Rng) {
         let job = self.jobs.pop_front().filter(|_| self.is_at_job);
         self.is_at_job = false;
         self.jobs.clear();
         let Some(job) = job else { return };
         let made = rng.below(job.ops.len() as u64 + 1) as usize;
         for op in &job.ops[..made] {
-            if !self.apply_if_room(op) {
+            if !self.apply_if_space(op) {
                 return;
             }
         }
         if let Some(FileOp::Write { file, offset, bytes }) = job.ops.get(made) {
             let part = rng.below(bytes.len() as u64 + 1);
-            // The system copies what lies in one sector without a pause.
+            // The operating system copies each sector atomically, so a partial write ends at a sector boundary.
             let part = if part < bytes.len() as u64 {
                 ((offset + part) / SECTOR * SECTOR).saturating_sub(*offset)
             } else {
                 part
             };
             let part = bytes.slice(..part as usize);
-            self.apply_if_room(&FileOp::Write { file: file.clone(), offset: *offset, bytes: part });
+            self.apply_if_space(&FileOp::Write { file: file.clone(), offset: *offset, bytes: part });
         }
     }
 
-    /// Applies an operation as far as there is space. Returns false if the disk is full.
-    fn apply_if_room(&mut self, op: &FileOp) -> bool {
+    /// Applies as much of an operation as fits on the disk. Returns false if the disk is full.
+    fn apply_if_space(&mut self, op: &FileOp) -> bool {
         if let (FileOp::Write { file, offset, bytes }, Some(capacity)) = (op, self.capacity) {
             let length = self.files.get(file).filter(|file| !file.is_removed()).map_or(0, File::length);
             let end = length.max(offset + bytes.len() as u64);

@@ -1,4 +1,4 @@
-//! Durability of a disk's content.
+//! Tests which data on the simulated disk survives crashes, power losses and damage.
 
 use lictor_core::id::JobId;
 use lictor_core::io::JobOutcome;
@@ -222,7 +222,7 @@ fn directory_sync_makes_names_durable_but_not_contents() {
 }
 
 #[test]
-fn interrupted_file_task_is_applied_in_part() {
+fn interrupted_file_task_is_partially_applied() {
     let mut lengths = std::collections::BTreeSet::new();
     for seed in 0..100 {
         let mut disk = Disk::default();
@@ -239,7 +239,7 @@ fn interrupted_file_task_is_applied_in_part() {
 }
 
 #[test]
-fn file_task_on_full_disk_leaves_the_log_its_reserve() {
+fn file_task_on_full_disk_does_not_use_space_reserved_for_log() {
     let mut disk = Disk::default();
     assert!(disk.reserve(&LOG.into(), 4096));
     disk.limit(Some(100));
@@ -266,7 +266,7 @@ fn bit_rot_flips_one_durable_bit() {
 }
 
 #[test]
-fn lost_file_is_shorter_or_gone_for_good() {
+fn lost_file_is_permanently_truncated_or_deleted() {
     let mut lengths = std::collections::BTreeSet::new();
     for seed in 0..50 {
         let mut disk = Disk::default();

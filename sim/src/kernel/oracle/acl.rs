@@ -1,5 +1,5 @@
-//! A simple model of tokens and what they allow at each index, fed by the committed log. It parses only rules that
-//! [`written`] formats, and does not use Lictor's own access control.
+//! A reference model of ACL tokens and their permissions at each log index, built from the committed log. The model
+//! parses only the rules that [`written`] produces, and shares no code with Lictor's access control.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -10,14 +10,14 @@ use lictor_core::id::Index;
 use lictor_core::store::acl::{Command, Stamp};
 use uuid::Uuid;
 
-/// Kind of resource that a rule is about.
+/// The kind of resource that a rule applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Subject {
     Key,
     Event,
 }
 
-/// Access that a rule grants.
+/// The access level that a rule grants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Access {
     Deny,
@@ -25,7 +25,7 @@ pub(crate) enum Access {
     Write,
 }
 
-/// A rule of a token.
+/// An ACL rule that grants access to all resources with a name prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rule {
     pub(crate) subject: Subject,
@@ -65,7 +65,7 @@ impl Rule {
     }
 }
 
-/// Formats rules as text, in one of the syntaxes that Lictor reads. The number makes each text unique.
+/// Formats rules in one of the syntaxes that Lictor accepts. `number` is written in a comment to make each text unique.
 pub(crate) fn written(rules: &[Rule], number: u64) -> String {
     let mut text = format!("# {number}\n");
     for rule in rules {
@@ -75,32 +75,33 @@ pub(crate) fn written(rules: &[Rule], number: u64) -> String {
     text
 }
 
-/// Formats rules as a policy has them.
+/// Formats rules in the syntax of policies, which uses `key_prefix` and `event_prefix`.
 pub(crate) fn written_for_policy(rules: &[Rule], number: u64) -> String {
     written(rules, number).replace("\nkey ", "\nkey_prefix ").replace("\nevent ", "\nevent_prefix ")
 }
 
-/// Most levels of rules: each bracket adds one, and so does each further name before a block.
+/// The maximum nesting depth of ACL rules. Each bracket adds one level, and so does each additional name before a
+/// block.
 pub(crate) const MOST_LEVELS: usize = 16;
 
-/// Most bytes of rules.
+/// The maximum length of the text of ACL rules, in bytes.
 pub(crate) const MOST_BYTES: usize = 64 << 10;
 
-/// How far rules go in their depth and length.
+/// Whether the text of ACL rules stays within the limits on nesting depth and length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Extent {
-    /// Below the limits.
+    /// The text is below both limits.
     Within,
-    /// As far as they may.
+    /// The text reaches a limit but exceeds none.
     Limit,
-    /// Beyond a limit.
+    /// The text exceeds a limit.
     Beyond,
-    /// To no end: a bracket is open.
+    /// The text has an unclosed bracket.
     Unfinished,
 }
 
 impl Extent {
-    /// Measures rules that have a space or the end of a line around each word and bracket.
+    /// Classifies the text of ACL rules. Every word and bracket in the text must be surrounded by whitespace.
     pub(crate) fn of(rules: &str) -> Self {
         let (mut open, mut names, mut levels) = (Vec::new(), 0, 0);
         let words = rules.lines().filter_map(|line| line.split('#').next()).flat_map(str::split_whitespace);
@@ -125,14 +126,14 @@ impl Extent {
     }
 }
 
-/// Rights of a token.
+/// The permissions of a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Rights<'a> {
     /// The token does not exist.
     Unknown,
-    /// Management token.
+    /// The token is a management token, which allows everything.
     Everything,
-    /// Rules of a client token, and the default policy for names without a rule.
+    /// The rules of a client token, and the default policy for names that match no rule.
     Rules(&'a [Rule], Access),
 }
 
@@ -146,14 +147,14 @@ impl Rights<'_> {
     }
 
     pub(crate) fn may_read(&self, subject: Subject, name: &[u8]) -> bool {
-        self.over(subject, name) >= Access::Read
+        self.access_to(subject, name) >= Access::Read
     }
 
     pub(crate) fn may_write(&self, subject: Subject, name: &[u8]) -> bool {
-        self.over(subject, name) == Access::Write
+        self.access_to(subject, name) == Access::Write
     }
 
-    /// Returns whether all keys with a prefix may be written.
+    /// Returns whether the token may write every key with the given prefix.
     pub(crate) fn may_write_below(&self, prefix: &[u8]) -> bool {
         let denies = |rule: &Rule| {
             rule.prefix.as_bytes().starts_with(prefix) && !self.may_write(rule.subject, rule.prefix.as_bytes())
@@ -165,21 +166,21 @@ impl Rights<'_> {
         self.may_write(Subject::Key, prefix) && !within
     }
 
-    fn over(&self, subject: Subject, name: &[u8]) -> Access {
+    fn access_to(&self, subject: Subject, name: &[u8]) -> Access {
         match self {
             Self::Unknown => Access::Deny,
             Self::Everything => Access::Write,
-            Self::Rules(rules, silent) => {
+            Self::Rules(rules, default_policy) => {
                 let concerns = |rule: &&Rule| rule.subject == subject && name.starts_with(rule.prefix.as_bytes());
-                // Of two rules with the same prefix, the later one holds.
+                // If two rules have the same prefix, the later one wins.
                 let longest = rules.iter().filter(concerns).max_by_key(|rule| rule.prefix.len());
-                longest.map_or(*silent, |rule| rule.access)
+                longest.map_or(*default_policy, |rule| rule.access)
             }
         }
     }
 }
 
-/// Version of a token, from one index on.
+/// A version of a token, valid from `index` onward.
 #[derive(Clone, Debug)]
 struct Version {
     index: Index,
@@ -187,15 +188,15 @@ struct Version {
     held: Option<(Token, Vec<Rule>)>,
 }
 
-/// All versions of all tokens.
+/// The history of all tokens, and the current policies and roles.
 #[derive(Debug, Default)]
 pub(crate) struct Tokens {
     by_id: BTreeMap<String, Vec<Version>>,
-    /// Indexes at which each token was to be destroyed, whether or not it existed.
+    /// For each token ID, the log indexes of its destroy commands. A command is listed even if the token did not exist.
     destroyed: BTreeMap<String, Vec<Index>>,
-    /// The present policies, with their names and rules.
+    /// The current policies, with their names and rules.
     pub(crate) policies: BTreeMap<Uuid, (String, Vec<Rule>)>,
-    /// The present roles, with their names and policies.
+    /// The current roles, with their names and policies.
     pub(crate) roles: BTreeMap<Uuid, (String, Vec<Link>)>,
 }
 
@@ -239,7 +240,8 @@ impl Tokens {
         }
     }
 
-    /// Applies a change of the kinds that the simulator's clients make. Returns `None` if it is refused.
+    /// Applies an ACL change. Supports only the changes that the simulator's clients make. Returns `None` if the change
+    /// is rejected.
     fn change(&mut self, index: Index, change: Change, stamp: Stamp) -> Option<()> {
         let by_accessor = |accessor| self.all(index).find(|token| token.accessor() == accessor).cloned();
         let stored = |given: &Grants| {
@@ -313,7 +315,8 @@ impl Tokens {
         Some(())
     }
 
-    /// Returns the present rules of a token. Of two for the same prefix, the later one holds.
+    /// Returns the effective rules of a token, including those of its policies and roles. If two rules have the same
+    /// prefix, the later one wins.
     fn rules_of(&self, token: &Token) -> Vec<Rule> {
         let grants = token.details.as_ref().map(|details| details.grants.clone()).unwrap_or_default();
         let of_roles =
@@ -341,34 +344,36 @@ impl Tokens {
         versions[last].held.as_ref()
     }
 
-    /// Returns a token as of an index.
+    /// Returns the version of a token at log index `at`.
     pub(crate) fn token(&self, id: &str, at: Index) -> Option<&Token> {
         self.held(id, at).map(|(token, _)| token)
     }
 
-    /// Returns all tokens as of an index, by ID.
+    /// Returns all tokens that existed at log index `at`, sorted by ID.
     pub(crate) fn all(&self, at: Index) -> impl Iterator<Item = &Token> {
         self.by_id.keys().filter_map(move |id| self.token(id, at))
     }
 
-    /// Returns what a token, or no token, allows as of an index.
-    pub(crate) fn rights(&self, id: Option<&str>, at: Index, silent: Access) -> Rights<'_> {
+    /// Returns the permissions that a token had at log index `at`. If `id` is `None`, uses the anonymous token.
+    pub(crate) fn rights(&self, id: Option<&str>, at: Index, default_policy: Access) -> Rights<'_> {
         match self.held(id.unwrap_or(ANONYMOUS), at) {
             Some((Token { kind: Kind::Management, .. }, _)) => Rights::Everything,
-            Some((_, rules)) => Rights::Rules(rules, silent),
-            None if id.is_none_or(|id| id == ANONYMOUS) => Rights::Rules(&[], silent),
+            Some((_, rules)) => Rights::Rules(rules, default_policy),
+            None if id.is_none_or(|id| id == ANONYMOUS) => Rights::Rules(&[], default_policy),
             None => Rights::Unknown,
         }
     }
 
-    /// Returns the indexes after `low` and up to `high` at which this token changed, or any token if `id` is `None`.
+    /// Returns the indexes in `(low, high]` at which the token changed. If `id` is `None`, includes the changes to all
+    /// tokens.
     pub(crate) fn changes(&self, id: Option<&str>, low: Index, high: Index) -> impl Iterator<Item = Index> {
         let concerned = self.by_id.iter().filter(move |(known, _)| id.is_none_or(|id| id == known.as_str()));
         let indexes = concerned.flat_map(|(_, versions)| versions.iter().map(|version| version.index));
         indexes.filter(move |index| low < *index && *index <= high)
     }
 
-    /// Returns the index at which a token first had these rules, or was created if `rules` is `None`.
+    /// Returns the index at which a token first had these rules. If `rules` is `None`, returns the index at which the
+    /// token was created.
     pub(crate) fn entered(&self, id: &str, rules: Option<&str>) -> Option<Index> {
         let versions = self.by_id.get(id)?.iter();
         let fits = |version: &&Version| {
@@ -377,7 +382,7 @@ impl Tokens {
         versions.filter(fits).map(|version| version.index).next()
     }
 
-    /// Returns the first index after `low` at which a token was to be destroyed.
+    /// Returns the first index after `low` that holds a destroy command for the token.
     pub(crate) fn destroyed(&self, id: &str, low: Index) -> Option<Index> {
         self.destroyed.get(id)?.iter().copied().find(|index| *index > low)
     }
@@ -389,13 +394,13 @@ impl Tokens {
     }
 }
 
-/// Returns links by name as links by ID, each once; `None` if one leads nowhere.
+/// Converts name-based links to ID-based links, and removes duplicates. Returns `None` if a name does not exist.
 fn linked<T>(table: &BTreeMap<Uuid, (String, T)>, links: &[Link]) -> Option<Vec<Link>> {
     let by_id = |link: &Link| table.iter().find(|(_, (name, _))| *name == link.name).map(|(id, _)| Link::from(*id));
     links.iter().enumerate().filter(|(at, link)| !links[..*at].contains(link)).map(|(_, link)| by_id(link)).collect()
 }
 
-/// Replaces a policy or role, or creates it; `None` if it is gone, or another one has the name.
+/// Creates or replaces a policy or role. Returns `None` if the given ID does not exist or the name is already in use.
 fn set<T>(
     table: &mut BTreeMap<Uuid, (String, T)>,
     (given, fresh): (Uuid, Uuid),
@@ -435,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn rights_follow_the_index() {
+    fn rights_depend_on_the_index() {
         let mut tokens = Tokens::default();
         tokens.apply(Index(3), set("a", &[rule("k", Access::Read), rule("k/x", Access::Write)]));
         tokens.apply(Index(5), Command::Clone { source: "a".to_owned(), id: "b".to_owned() });

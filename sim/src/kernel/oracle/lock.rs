@@ -1,5 +1,5 @@
-//! Locks as their holders see them: fencing tokens, by which an outside resource recognizes an old holder, and lock
-//! delays.
+//! Checks the guarantees that locks give their holders: lock delays, and fencing tokens, which let an external resource
+//! reject a former holder.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,11 +13,11 @@ use super::CheckOutcome;
 use super::session::DRIFT_PERCENT;
 use crate::require;
 
-/// Keys of the locks. A plan uses the first few.
+/// The keys that are used as locks. A plan uses the first few.
 pub const LOCKS: [&str; 3] = ["lock/a", "lock/b", "lock/c"];
 
-/// Fencing token: the create index of the key, and how often it was locked since. The tokens of a key grow from one
-/// holder to the next.
+/// A fencing token, made of a key's create index and lock index. The token increases each time that the key gets a new
+/// holder.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Token {
     created: Index,
@@ -25,7 +25,7 @@ pub(crate) struct Token {
 }
 
 impl Token {
-    /// Returns the token of a held key.
+    /// Returns the fencing token of a locked key.
     pub(crate) fn of(entry: &Entry) -> Self {
         Self { created: entry.create_index, locked: entry.lock_index }
     }
@@ -42,13 +42,13 @@ impl fmt::Display for Token {
     }
 }
 
-/// Tokens of one key.
+/// The fencing tokens that have been issued for one key.
 #[derive(Debug, Default)]
 struct Key {
     holders: BTreeMap<Token, SessionId>,
-    /// Highest token that any client knows.
+    /// The highest token that any client has received.
     known: Token,
-    /// Highest token that the resource has seen.
+    /// The highest token that the protected resource has seen.
     seen: Token,
 }
 
@@ -59,13 +59,13 @@ pub(crate) struct Locks {
 }
 
 impl Locks {
-    /// Returns the highest token of a key that any client knows.
+    /// Returns the highest fencing token that any client has received for a key.
     pub(crate) fn known(&self, key: &Bytes) -> Token {
         self.keys.get(key).map(|key| key.known).unwrap_or_default()
     }
 
-    /// Checks a token that a client received with a lock. The client had begun to ask for the lock when `floor` was
-    /// known.
+    /// Checks the fencing token that a client received with a lock. `floor` is the highest token that any client knew
+    /// before the lock was requested.
     pub(crate) fn gained(&mut self, name: &Bytes, token: Token, session: SessionId, floor: Token) -> CheckOutcome {
         let key = self.keys.entry(name.clone()).or_default();
         let holder = *key.holders.entry(token).or_insert(session);
@@ -87,17 +87,18 @@ impl Locks {
         Ok(())
     }
 
-    /// Uses the resource with a token. Returns whether the resource accepts it, as it has seen no higher one.
+    /// Simulates an access to the protected resource, and returns whether the resource accepts the token. The resource
+    /// rejects the token if it has already seen a higher one.
     pub(crate) fn work(&mut self, name: &Bytes, token: Token) -> bool {
         let key = self.keys.entry(name.clone()).or_default();
-        let takes = token >= key.seen;
+        let is_accepted = token >= key.seen;
         key.seen = key.seen.max(token);
-        takes
+        is_accepted
     }
 }
 
-/// Checks the lock delay of a key that was locked or released from its delay at `at`, after the previous holder's
-/// session had ended at `ended`.
+/// Checks that a key's lock delay was honored. `ended` is the time at which the previous holder's session ended. `at`
+/// is the time at which the key was locked again or became available.
 pub(crate) fn delay_is_over(name: &Bytes, at: Instant, ended: Instant, delay: Duration) -> CheckOutcome {
     let passed = at.since(ended);
     require!(
@@ -140,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn resource_refuses_older_tokens() {
+    fn resource_rejects_older_tokens() {
         let (key, mut locks) = (Bytes::from_static(b"k"), Locks::default());
         let token = |locked| Token::new(Index(3), locked);
         assert!(locks.work(&key, token(1)) && locks.work(&key, token(1)) && locks.work(&key, token(2)));
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn lock_delay_is_checked_up_to_clock_drift() {
+    fn lock_delay_check_allows_for_clock_drift() {
         let (key, delay) = (Bytes::from_static(b"k"), Duration::from_secs(10));
         let begin = Instant::from_millis(5_000);
         assert_eq!(delay_is_over(&key, Instant::from_millis(14_800), begin, delay), Ok(()));

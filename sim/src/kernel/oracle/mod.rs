@@ -1,6 +1,6 @@
-//! Reference models that the kernel updates after every step: raft's invariants, and a simple model of the store with
-//! its sessions, locks, nodes and tokens. They share no logic with the engine. Checkers and workloads compare the
-//! agents' responses with them through the [record](super::record).
+//! Reference models that the kernel updates after every step. One model checks raft's invariants, and the others
+//! describe the store with its sessions, locks, nodes and tokens. The models share no logic with the engine. Checkers
+//! and workloads access the models through the [record](super::record) to verify the agents' responses.
 
 pub(crate) mod acl;
 pub(crate) mod lock;

@@ -1,5 +1,5 @@
-//! A simple model of the key-value store and its sessions at each index, fed by the committed log. It keeps all
-//! versions of all keys.
+//! A reference model of the key-value store and its sessions, built from the committed log. The model keeps every
+//! version of every key, so it can answer queries as of any index.
 
 mod draft;
 mod expiry;
@@ -28,7 +28,7 @@ use crate::kernel::history::writer_of;
 use crate::{require, violation};
 use draft::{Changed, Draft};
 
-/// Version of a key, from one index on.
+/// A version of a key, valid from `index` onward.
 #[derive(Clone, Debug)]
 pub(crate) struct Version {
     pub(crate) index: Index,
@@ -36,7 +36,7 @@ pub(crate) struct Version {
     pub(crate) row: Option<Row>,
 }
 
-/// Row of a key.
+/// The value and metadata of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Row {
     pub(crate) value: Bytes,
@@ -47,12 +47,13 @@ pub(crate) struct Row {
 }
 
 impl Row {
-    /// Returns the session that holds the key's lock, and its token.
+    /// Returns the session that holds the key's lock, and the fencing token.
     pub(crate) fn held(&self) -> Option<(SessionId, Token)> {
         self.holder.map(|holder| (holder, Token::new(self.created, self.locked)))
     }
 
-    /// Returns whether an entry equals this row as written at an index, except for the value.
+    /// Returns whether an entry's metadata matches this row. `written` is the index at which the row was written. Does
+    /// not compare the value.
     pub(crate) fn matches_entry(&self, entry: &Entry, written: Index) -> bool {
         entry.flags == self.flags
             && entry.create_index == self.created
@@ -62,53 +63,56 @@ impl Row {
     }
 }
 
-/// Lock delay of a key.
+/// A lock delay on a key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Delayed {
     pub(crate) since: Index,
     pub(crate) length: Duration,
-    /// Index at which the delay was removed.
+    /// The index at which the delay was removed.
     until: Option<Index>,
 }
 
-/// Change of sessions or locks whose time must be checked.
+/// A change to a session or lock whose timing must be checked.
 #[derive(Clone, Debug)]
 pub(crate) enum SessionEvent {
     /// A session was created.
     Created(SessionId),
-    /// A session has ended, by an entry of the leader whose first entry has this index.
+    /// A session ended. The `Index` field is the first log index of the term in which this happened.
     Ended(SessionId, End, Index),
-    /// A free key was locked. If its last holder's session had ended, this is the lock delay that it left.
+    /// A free key was locked. The second field is the key's most recent lock delay, if it ever had one.
     Locked(Bytes, Option<Delayed>),
-    /// The lock delay of a key has ended.
+    /// The lock delay of a key ended.
     Freed(Bytes, Delayed),
 }
 
-/// All versions of all keys.
+/// The reference model of the store, with every version of every key.
 #[derive(Debug, Default)]
 pub(crate) struct Model {
     keys: BTreeMap<Bytes, Vec<Version>>,
     expiries: expiry::Expiries,
-    /// Writes that took place, with their indexes. Each value is proposed once, so it is written once.
+    /// The index of each applied write, keyed by writer ID. Each value is proposed once, so it must be applied at most
+    /// once.
     written: BTreeMap<usize, Index>,
-    /// Versions of the autopilot settings.
+    /// Every version of the autopilot settings.
     autopilot: Vec<Autopilot>,
     pub(crate) sessions: Sessions,
     pub(crate) tokens: Tokens,
     delays: BTreeMap<Bytes, Vec<Delayed>>,
-    /// Index of the newest deletion that the store has forgotten, each time with the index from which on it had.
+    /// The history of tombstone reaping. Each pair holds two indexes: the index of a reap command, and the index of the
+    /// newest deletion that it reaped.
     forgotten: Vec<(Index, Index)>,
-    /// Changes that were not checked yet, with their indexes.
+    /// The session and lock events that have not been checked yet, with their indexes.
     event: Vec<(Index, SessionEvent)>,
     applied: Index,
-    /// Version of the protocol that is in force, and since which index.
+    /// The active protocol version. `in_force_since` is the index at which it was activated.
     in_force: Protocol,
     in_force_since: Index,
-    /// Whether an archive has taken the place of what the log says. Whoever restores archives knows what they hold.
+    /// Whether a restore, rollback or purge has changed the store. The model does not track such changes, but the
+    /// workload that caused one knows the new contents.
     is_replaced: bool,
-    /// Term of the last leader, and the index of its first entry.
+    /// The term of the latest leader, and the index of that leader's first entry.
     term_start: (Term, Index),
-    /// Whether the store has tokens that the model does not follow, such as replicas of another datacenter's.
+    /// Whether the store has tokens that the model does not track, such as tokens replicated from another datacenter.
     pub(crate) ignores_tokens: bool,
     /// Whether clients may write a value more than once, as directed tests do. Values then do not identify their writers.
     pub(crate) has_repeated_values: bool,
@@ -124,7 +128,7 @@ impl Model {
         self.keys.get(key).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the versions that are newer than `index`, by key and then by index.
+    /// Returns the versions that are newer than `index`, sorted by key and then by index.
     pub(crate) fn versions_after(&self, index: Index) -> impl Iterator<Item = (&Bytes, &Version)> {
         self.keys.iter().flat_map(move |(key, versions)| {
             let known = versions.partition_point(|version| version.index <= index);
@@ -160,7 +164,7 @@ impl Model {
         );
         match command.unstamped().upgraded() {
             Command::Stamped(_) => unreachable!("`unstamped` removes the stamp"),
-            // `check/history` has the model of these effects.
+            // `check/history` models the effects of these commands.
             Command::History(command) => {
                 self.is_replaced |= matches!(*command, History::Rollback { .. } | History::Purge { delete: true, .. });
             }
@@ -202,7 +206,7 @@ impl Model {
                 self.end_session(id, if expired { End::Expired } else { End::Destroyed });
             }
             Command::EndLockDelays(keys) => keys.iter().for_each(|(key, since)| self.end_delay(key, *since)),
-            Command::ReapTombstones { up_to } => self.forget_deletions(up_to),
+            Command::ReapTombstones { up_to } => self.reap_tombstones(up_to),
             Command::Restore { step: Step::Finish { .. }, .. } => self.is_replaced = true,
             Command::Restore { .. } | Command::UpdateCoordinates(_) | Command::Prepared(_) => {}
             Command::Acl(command) => self.tokens.apply(self.applied, command),
@@ -221,12 +225,13 @@ impl Model {
         self.end_invalidated();
     }
 
-    /// Returns the version of the protocol that a snapshot up to this index needs, or one before that.
+    /// Returns a lower bound on the protocol version that is needed to read a snapshot. `index` is the snapshot's last
+    /// index.
     pub(crate) fn needed_at(&self, index: Index) -> Protocol {
         if index >= self.in_force_since { self.in_force } else { Protocol::default() }
     }
 
-    /// Applies what a command has changed.
+    /// Applies the rows that a command changed.
     fn enter(&mut self, changed: Changed) -> CheckOutcome {
         for (key, (row, is_locked)) in changed {
             self.expiries.deadlines.remove(&key);
@@ -242,7 +247,7 @@ impl Model {
     }
 
     fn note_written(&mut self, key: &Bytes, row: &Row) -> CheckOutcome {
-        // Keys of jobs are written by agents, and may be written again.
+        // Agents write the keys of remote execution jobs, and may write them more than once.
         if !self.has_repeated_values
             && !key.starts_with(DEFAULT_PREFIX.as_bytes())
             && let Some(writer) = writer_of(&row.value)
@@ -262,9 +267,9 @@ impl Model {
         Ok(())
     }
 
-    /// Forgets the deletions up to an index. From then on, a query for what is not there may have changed at the newest of
-    /// them.
-    fn forget_deletions(&mut self, up_to: Index) {
+    /// Reaps the tombstones up to an index. Afterwards, a query for a missing key may report the index of the newest
+    /// reaped deletion.
+    fn reap_tombstones(&mut self, up_to: Index) {
         let latest = self.keys.values().filter_map(|versions| versions.last());
         let deletions = latest.filter(|version| version.row.is_none()).map(|version| version.index);
         let newest = deletions.filter(|index| *index <= up_to).max().unwrap_or_default();
@@ -273,7 +278,7 @@ impl Model {
         }
     }
 
-    /// Returns the index of the newest deletion that the store has forgotten as of an index.
+    /// Returns the index of the newest reaped deletion. Considers only reap commands up to index `at`.
     pub(crate) fn forgotten_at(&self, at: Index) -> Index {
         let known = self.forgotten.partition_point(|(since, _)| *since <= at);
         known.checked_sub(1).map_or(Index(0), |last| self.forgotten[last].1)
@@ -281,7 +286,7 @@ impl Model {
 
     fn set_autopilot(&mut self, settings: &Autopilot, cas: Option<Index>) {
         let before = self.autopilot(self.applied);
-        // The defaults have the index 1 in later versions.
+        // From protocol version 9 onward, the default settings have index 1.
         let (is_first, has_index) = (before.modify_index == Index(0), self.in_force >= Protocol::V9);
         if cas.is_none_or(|cas| cas == before.modify_index || is_first && has_index && cas == Index(1)) {
             let first = if has_index { Index(1) } else { self.applied };
@@ -290,13 +295,14 @@ impl Model {
         }
     }
 
-    /// Returns the autopilot settings as of an index.
+    /// Returns the autopilot settings at log index `at`.
     pub(crate) fn autopilot(&self, at: Index) -> Autopilot {
         let known = self.autopilot.partition_point(|settings| settings.modify_index <= at);
         known.checked_sub(1).map_or_else(Autopilot::default, |last| self.autopilot[last].clone())
     }
 
-    /// Returns the index of the last change up to `until` to any key that a request reads, or 0.
+    /// Returns the index of the last change to the selected keys, or 0 if there is no change. The predicate `concerns`
+    /// selects the keys. Ignores changes after the index `until`.
     pub(crate) fn last_change(&self, concerns: impl Fn(&[u8]) -> bool, until: Index) -> Index {
         let last = |versions: &Vec<Version>| {
             let known = versions.partition_point(|version| version.index <= until);
@@ -314,7 +320,7 @@ impl Model {
         self.sessions.invalidated().into_iter().for_each(|id| self.end_session(id, End::Invalidated));
     }
 
-    /// Ends a session. Its keys are released or deleted, and delayed.
+    /// Ends a session. Releases or deletes the keys that it holds, and starts their lock delays.
     fn end_session(&mut self, id: SessionId, why: End) {
         let Some(session) = self.sessions.end(self.applied, id, why) else { return };
         self.event.push((self.applied, SessionEvent::Ended(id, why, self.term_start.1)));
@@ -335,7 +341,7 @@ impl Model {
         }
     }
 
-    /// Ends a key's lock delay, if it began at this index.
+    /// Ends a key's lock delay if the delay began at index `since`.
     fn end_delay(&mut self, key: &Bytes, since: Index) {
         if let Some(delay) = self.delay(key, self.applied).filter(|delay| delay.since == since) {
             self.event.push((self.applied, SessionEvent::Freed(key.clone(), delay)));
@@ -349,18 +355,18 @@ impl Model {
         }
     }
 
-    /// Returns the lock delay of a key as of an index.
+    /// Returns the lock delay that a key had at log index `at`.
     pub(crate) fn delay(&self, key: &Bytes, at: Index) -> Option<Delayed> {
         let delays = self.delays.get(key)?;
         delays.iter().rev().find(|delay| delay.since <= at).copied().filter(|d| d.until.is_none_or(|until| until > at))
     }
 
-    /// Returns all lock delays as of an index, by key.
+    /// Returns all lock delays that were active at log index `at`, sorted by key.
     pub(crate) fn delays_at(&self, at: Index) -> impl Iterator<Item = (&Bytes, Delayed)> {
         self.delays.keys().filter_map(move |key| Some((key, self.delay(key, at)?)))
     }
 
-    /// Returns the last lock delay of a key, whether or not it is over.
+    /// Returns the most recent lock delay of a key, even if the delay has ended.
     pub(crate) fn last_delay(&self, key: &Bytes) -> Option<Delayed> {
         self.delays.get(key)?.last().copied()
     }
@@ -370,12 +376,12 @@ impl Model {
         self.keys.keys().filter(|key| self.row(key).is_some())
     }
 
-    /// Returns all keys that exist, or ever did.
+    /// Returns all keys that have ever existed.
     pub(crate) fn all_keys(&self) -> impl Iterator<Item = &Bytes> {
         self.keys.keys()
     }
 
-    /// Returns whether a key exists, or ever did.
+    /// Returns whether a key has ever existed.
     pub(crate) fn was_ever(&self, key: &Bytes) -> bool {
         self.keys.contains_key(key)
     }
@@ -391,7 +397,7 @@ impl Model {
         self.keys().find(|key| key.starts_with(prefix))
     }
 
-    /// Returns a key's row as of an index, and the index at which it was written.
+    /// Returns the row that a key had at log index `at`, and the index at which the row was written.
     pub(crate) fn row_at(&self, key: &Bytes, at: Index) -> Option<(Index, &Row)> {
         let versions = self.keys.get(key)?;
         let last = versions.partition_point(|version| version.index <= at).checked_sub(1)?;
@@ -403,7 +409,7 @@ impl Model {
         self.latest(key).and_then(|version| Some((version.index, version.row.as_ref()?)))
     }
 
-    /// Returns whether no other session has held a key since an index.
+    /// Returns whether no session other than `session` has held the key since index `since`.
     pub(crate) fn is_free_for(&self, key: &Bytes, session: SessionId, since: Index) -> bool {
         let versions = self.keys.get(key).map(Vec::as_slice).unwrap_or_default();
         let before = versions.partition_point(|version| version.index <= since).saturating_sub(1);
@@ -411,12 +417,12 @@ impl Model {
         versions[before..].iter().all(|version| holder(version).is_none_or(|holder| holder == session))
     }
 
-    /// Returns whether there were changes of sessions and locks since they were last taken.
+    /// Returns whether [`Self::take_session_events`] has any events to return.
     pub(crate) fn has_session_events(&self) -> bool {
         !self.event.is_empty()
     }
 
-    /// Returns the changes of sessions and locks since the last call.
+    /// Returns the session and lock events since the last call.
     pub(crate) fn take_session_events(&mut self) -> Vec<(Index, SessionEvent)> {
         std::mem::take(&mut self.event)
     }
@@ -430,12 +436,12 @@ impl Model {
         self.applied
     }
 
-    /// Returns whether stores no longer are what the log alone says, after a restore, a rollback or a purge.
+    /// Returns whether a restore, rollback or purge has made the stores diverge from this model.
     pub(crate) fn is_replaced(&self) -> bool {
         self.is_replaced
     }
 
-    /// Returns whether this write has taken place.
+    /// Returns whether the write with the given writer ID has been applied.
     pub(crate) fn has_written(&self, writer: usize) -> bool {
         self.written.contains_key(&writer)
     }
@@ -446,14 +452,16 @@ impl Model {
         versions.iter().rev().find(|v| v.row.as_ref().is_some_and(|row| row.value == value)).map(|v| v.index)
     }
 
-    /// Returns the index of the first version of a key that has this value and was current at `since` or later.
+    /// Returns the first index at which a key had this value. Ignores versions that had already been replaced at index
+    /// `since`.
     pub(crate) fn first_index_of(&self, key: &Bytes, value: &Bytes, since: Index) -> Option<Index> {
         let versions = self.keys.get(key)?;
         let current = versions.partition_point(|version| version.index <= since).saturating_sub(1);
         versions[current..].iter().find(|v| v.row.as_ref().is_some_and(|row| row.value == value)).map(|v| v.index)
     }
 
-    /// Returns the first change after `after` and up to `until` to any key that a request reads.
+    /// Returns the first index in `(after, until]` at which a selected key changed. The predicate `concerns` selects
+    /// the keys.
     pub(crate) fn changed(&self, concerns: impl Fn(&[u8]) -> bool, after: Index, until: Index) -> Option<Index> {
         let in_range = |versions: &Vec<Version>| {
             let next = versions.partition_point(|version| version.index <= after);
@@ -462,7 +470,7 @@ impl Model {
         self.keys.iter().filter(|(key, _)| concerns(key)).filter_map(|(_, versions)| in_range(versions)).min()
     }
 
-    /// Returns the indexes after `low` and up to `high` at which any of these keys changed.
+    /// Returns all indexes in `(low, high]` at which a selected key changed. The predicate `concerns` selects the keys.
     pub(crate) fn changes(
         &self,
         concerns: impl Fn(&[u8]) -> bool,
@@ -474,7 +482,8 @@ impl Model {
         indexes.filter(move |index| low < *index && *index <= high)
     }
 
-    /// Returns whether exactly these entries were under these keys at an index.
+    /// Returns whether the selected keys held exactly `entries` at index `at`. The predicate `concerns` selects the
+    /// keys.
     pub(crate) fn is_shown(
         &self,
         concerns: impl Fn(&[u8]) -> bool,
@@ -485,12 +494,12 @@ impl Model {
         matches(&keys, entries, at)
     }
 
-    /// Returns which of these keys existed at an index.
+    /// Returns the keys that existed at index `at` and match the predicate `concerns`.
     pub(crate) fn keys_at(&self, concerns: impl Fn(&[u8]) -> bool, at: Index) -> impl Iterator<Item = &Bytes> {
         self.keys.keys().filter(move |key| concerns(key) && self.row_at(key, at).is_some())
     }
 
-    /// Returns the first index from `low` to `high` at which a read would have returned exactly these entries.
+    /// Returns the first index in `low..=high` at which a read would have returned exactly `entries`.
     pub(crate) fn find(
         &self,
         concerns: impl Fn(&[u8]) -> bool,
@@ -507,7 +516,7 @@ impl Model {
             if matches(&keys, entries, at) {
                 return Some(at);
             }
-            // Nothing changes before the next version.
+            // Skip to the next version, because nothing changes before it.
             let next = |versions: &Vec<Version>| {
                 versions.get(versions.partition_point(|v| v.index <= at)).map(|version| version.index)
             };
@@ -533,7 +542,7 @@ fn matches(keys: &[(&Bytes, &Vec<Version>)], entries: &[std::sync::Arc<Entry>], 
 
 #[cfg(test)]
 impl Model {
-    /// Applies this command as the next committed entry.
+    /// Applies a key-value command as the next committed entry.
     pub(crate) fn push(&mut self, command: lictor_core::store::kv::Command) -> CheckOutcome {
         self.push_command(&Command::Kv(command))
     }

@@ -1,4 +1,4 @@
-//! The part of the catalog that sessions depend on: which nodes, services and checks are there, and which checks are
+//! Models the part of the catalog that sessions depend on: which nodes, services and checks exist, and which checks are
 //! critical.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +9,7 @@ use lictor_core::api::session::Session;
 use lictor_core::api::txn::{CatalogOp, CatalogVerb, Record};
 use lictor_core::id::Index;
 
-/// The ID of a node, its services by ID, and its checks.
+/// A catalog node with its ID, the IDs of its services, and its checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Node {
     id: String,
@@ -23,12 +23,12 @@ struct Check {
     is_critical: bool,
 }
 
-/// Nodes by name.
+/// The catalog's nodes, keyed by lowercase name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Nodes(BTreeMap<String, Node>);
 
 impl Nodes {
-    /// Applies a registration, as a whole or not at all. Returns whether it took place.
+    /// Applies a registration atomically. Returns whether the registration succeeded.
     pub(crate) fn register(&mut self, what: &Registration) -> bool {
         let mut next = self.clone();
         next.try_register(what).map(|()| *self = next).is_some()
@@ -42,7 +42,8 @@ impl Nodes {
         self.0.entry(node.to_lowercase()).or_default().id = id.to_lowercase();
     }
 
-    /// Returns the node that a new one replaces: it has the same ID, and belongs to no agent.
+    /// Returns the name of the node that registering `new` would rename. A node is renamed if it has the same ID as
+    /// `new` and does not belong to an agent.
     pub(crate) fn renamed_by(&self, new: &ApiNode) -> Option<String> {
         let is_former = |node: &Node| {
             node.id.eq_ignore_ascii_case(&new.id) && !node.checks.contains_key(&SERF_CHECK_ID.to_lowercase())
@@ -77,7 +78,7 @@ impl Nodes {
         Some(())
     }
 
-    /// Adds a check to the node that it names, or else to this one.
+    /// Adds a check to the node that the check names. If the check names no node, adds the check to `node`.
     fn set_check(&mut self, node: &str, check: &ApiCheck) -> Option<()> {
         let node = if check.node.is_empty() { node } else { &check.node };
         let node = self.0.get_mut(&node.to_lowercase())?;
@@ -107,17 +108,18 @@ impl Nodes {
 
     /// Applies an operation of a transaction. Returns `None` if it fails.
     ///
-    /// The model keeps no indexes of the catalog. Workloads demand either the index 0 or one that no record has.
+    /// The model does not track catalog indexes. For compare-and-set operations, workloads use either index 0 or an
+    /// index that no record has.
     pub(crate) fn operate(&mut self, CatalogOp { verb, record }: &CatalogOp) -> Option<()> {
         let name = &self.node_of(record);
-        let demanded = match record {
+        let expected_index = match record {
             Record::Node(node) => node.modify_index,
             Record::Service(service) => service.modify_index,
             Record::Check(check) => check.modify_index,
         };
         match verb {
             CatalogVerb::Get => self.has(record).then_some(()),
-            CatalogVerb::Cas if demanded != Index(0) || self.has(record) => None,
+            CatalogVerb::Cas if expected_index != Index(0) || self.has(record) => None,
             CatalogVerb::Set | CatalogVerb::Cas => match record {
                 Record::Node(node) => {
                     self.set_id(name, &node.id);
@@ -150,7 +152,8 @@ impl Nodes {
         })
     }
 
-    /// Returns whether a session can exist: its node and checks are there, and none of them is critical.
+    /// Returns whether a session can exist. The session's node and checks must exist, and none of the checks may be
+    /// critical.
     pub(crate) fn support(&self, session: &Session) -> bool {
         let Some(node) = self.0.get(&session.node.to_lowercase()) else { return false };
         let passes = |id: &String| node.checks.get(&id.to_lowercase()).is_some_and(|check| !check.is_critical);

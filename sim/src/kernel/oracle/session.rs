@@ -1,4 +1,4 @@
-//! Sessions: what the committed log contains, and what clients were promised.
+//! Models sessions based on the committed log, and checks that sessions live as long as their clients were promised.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,30 +10,30 @@ use super::CheckOutcome;
 use super::nodes::Nodes;
 use crate::{require, violation};
 
-/// Greatest difference, in percent, between the world's clock and those that measure sessions and lock delays: two for
-/// drift, and one for rounding.
+/// The tolerated clock error for session TTLs and lock delays, in percent of simulated time. It allows 2% for drift and
+/// 1% for rounding.
 pub(crate) const DRIFT_PERCENT: u32 = 3;
 
-/// Reason why a session has ended.
+/// The reason why a session ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// A client destroyed it.
+    /// A client destroyed the session.
     Destroyed,
-    /// Its TTL ran out.
+    /// The session's TTL expired.
     Expired,
-    /// Its node or one of its checks was removed, or the check became critical.
+    /// The session's node or one of its checks was removed, or one of its checks became critical.
     Invalidated,
 }
 
-/// A session, and when it ended.
+/// The record of a session. If the session has ended, the record also says why and at which log index.
 #[derive(Clone, Debug)]
 pub(crate) struct SessionRecord {
     pub(crate) session: Session,
     pub(crate) ended: Option<(Index, End)>,
 }
 
-/// All sessions that ever existed, and the part of the catalog that they depend on. This is a simple model: after each
-/// change of the catalog it checks all sessions.
+/// All sessions that have ever existed, and the part of the catalog that they depend on. For simplicity, the model
+/// rechecks every session after each catalog change.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
     pub(crate) nodes: Nodes,
@@ -42,7 +42,8 @@ pub(crate) struct Sessions {
 }
 
 impl Sessions {
-    /// Creates a session at this index, if its node and checks exist and are not critical. Returns whether it does.
+    /// Creates a session at `index` if its node and checks exist and no check is critical. Returns whether the session
+    /// was created.
     pub(crate) fn create(&mut self, index: Index, session: &Session) -> bool {
         if !self.nodes.support(session) {
             return false;
@@ -53,7 +54,7 @@ impl Sessions {
         true
     }
 
-    /// Ends a session at this index, and returns it if it was alive.
+    /// Ends a session at this index. Returns the session if it was still alive.
     pub(crate) fn end(&mut self, index: Index, id: SessionId, why: End) -> Option<Session> {
         if !self.alive.remove(&id) {
             return None;
@@ -63,29 +64,30 @@ impl Sessions {
         Some(record.session.clone())
     }
 
-    /// Returns the live sessions whose node or checks no longer support them.
+    /// Returns the live sessions that must be invalidated. A session is invalid if its node is missing, or if one of
+    /// its checks is missing or critical.
     pub(crate) fn invalidated(&self) -> Vec<SessionId> {
         let invalidated =
             |id: &&SessionId| self.records.get(*id).is_some_and(|record| !self.nodes.support(&record.session));
         self.alive.iter().filter(invalidated).copied().collect()
     }
 
-    /// Returns whether a session is alive by the committed log.
+    /// Returns whether a session is alive according to the committed log.
     pub(crate) fn is_alive(&self, id: SessionId) -> bool {
         self.alive.contains(&id)
     }
 
-    /// Returns the sessions that are alive by the committed log.
+    /// Returns the sessions that are alive according to the committed log.
     pub(crate) fn alive(&self) -> impl Iterator<Item = &Session> {
         self.alive.iter().filter_map(|id| self.records.get(id)).map(|record| &record.session)
     }
 
-    /// Returns a session that exists or existed.
+    /// Returns the record of a live or ended session.
     pub(crate) fn record(&self, id: SessionId) -> Option<&SessionRecord> {
         self.records.get(&id)
     }
 
-    /// Returns the sessions that were alive at an index, by ID.
+    /// Returns the sessions that were alive at an index, sorted by ID.
     pub(crate) fn alive_at(&self, at: Index) -> impl Iterator<Item = &Session> {
         let is_alive = move |record: &&SessionRecord| {
             record.session.create_index <= at && record.ended.is_none_or(|(ended, _)| ended > at)
@@ -93,25 +95,26 @@ impl Sessions {
         self.records.values().filter(is_alive).map(|record| &record.session)
     }
 
-    /// Returns the first change after an index and up to `until` that may wake a query for this session, or for all if
-    /// `of` is `None`. If the session was not there at that index, any change may.
+    /// Returns the first index in `(after, until]` that may wake a blocking query. The query watches the session `of`,
+    /// or all sessions if `of` is `None`. If the watched session did not exist at `after`, a change to any session may
+    /// wake the query.
     pub(crate) fn may_wake(&self, of: Option<SessionId>, after: Index, until: Index) -> Option<Index> {
-        match of.and_then(|id| self.alive_one(id, after)) {
+        match of.and_then(|id| self.live_record_at(id, after)) {
             Some(record) => record.ended.map(|(ended, _)| ended).filter(|at| *at > after && *at <= until),
             None => self.changed(after, until),
         }
     }
 
-    /// Returns the first change after an index and up to `until` that must wake a query for this session, if it was
-    /// there at that index, or for all if `of` is `None`.
+    /// Returns the first index in `(after, until]` that must wake a blocking query. The query watches the session `of`,
+    /// or all sessions if `of` is `None`. Returns `None` if the watched session did not exist at `after`.
     pub(crate) fn must_wake(&self, of: Option<SessionId>, after: Index, until: Index) -> Option<Index> {
         match of {
-            Some(id) => self.alive_one(id, after).and_then(|_| self.may_wake(of, after, until)),
+            Some(id) => self.live_record_at(id, after).and_then(|_| self.may_wake(of, after, until)),
             None => self.changed(after, until),
         }
     }
 
-    fn alive_one(&self, id: SessionId, at: Index) -> Option<&SessionRecord> {
+    fn live_record_at(&self, id: SessionId, at: Index) -> Option<&SessionRecord> {
         let record = self.records.get(&id).filter(|record| record.session.create_index <= at)?;
         record.ended.is_none_or(|(ended, _)| ended > at).then_some(record)
     }
@@ -122,7 +125,8 @@ impl Sessions {
         changes.flatten().filter(|at| *at > after && *at <= until).min()
     }
 
-    /// Returns whether a query for one session could return this at some index from `low` to `high`.
+    /// Returns whether `found` is a possible result of a query for the session `id`. The query may have run at any
+    /// index in `low..=high`.
     pub(crate) fn could_be(&self, id: SessionId, found: &[std::sync::Arc<Session>], low: Index, high: Index) -> bool {
         let record = self.records.get(&id);
         match found {
@@ -138,7 +142,7 @@ impl Sessions {
         }
     }
 
-    /// Returns an index from `low` to `high` at which exactly these sessions were alive.
+    /// Returns an index in `low..=high` at which exactly the sessions in `found` were alive.
     pub(crate) fn find(&self, found: &[std::sync::Arc<Session>], low: Index, high: Index) -> Option<Index> {
         let changes =
             self.records.values().flat_map(|record| [Some(record.session.create_index), record.ended.map(|at| at.0)]);
@@ -148,27 +152,27 @@ impl Sessions {
     }
 }
 
-/// What clients were promised about a session.
+/// The lifetime guarantee that clients have received for one session.
 #[derive(Clone, Debug)]
 struct Promise {
     ttl: Option<Duration>,
-    /// Earliest expiry.
+    /// The earliest time at which the session may expire.
     until: Instant,
-    /// End of each renewal, or [`Instant::NEVER`] while it is in flight.
+    /// The completion time of each renewal, or [`Instant::NEVER`] while the renewal is in flight.
     renewals: BTreeMap<u64, Instant>,
     /// When and why the session ended.
     ended: Option<(Instant, End)>,
 }
 
-/// What clients were promised about their sessions: a session lives for at least twice its TTL after the start of each
-/// renewal, unless something else ends it, and it does expire.
+/// The lifetime guarantees that clients have received for their sessions. A session must live for at least twice its
+/// TTL, measured from the start of its last successful renewal. The session must also expire eventually.
 #[derive(Debug, Default)]
 pub(crate) struct Promises {
     by_id: BTreeMap<SessionId, Promise>,
 }
 
 impl Promises {
-    /// Records a created session.
+    /// Records the creation of a session.
     pub(crate) fn created(&mut self, session: &Session, at: Instant) {
         let ttl = session.ttl.duration();
         let until = at + ttl.map_or(Duration::ZERO, shortest_lifetime);
@@ -176,7 +180,7 @@ impl Promises {
         self.by_id.insert(session.id, Promise { ttl, until, renewals, ended: None });
     }
 
-    /// Records that a client begins to renew a session.
+    /// Records the start of a session renewal.
     pub(crate) fn renewal_begins(&mut self, id: SessionId, call: u64) {
         if let Some(promise) = self.by_id.get_mut(&id) {
             promise.renewals.insert(call, Instant::NEVER);
@@ -189,7 +193,7 @@ impl Promises {
             return Err(violation!(
                 "session/renewed-exists",
                 [Subject::session(id)],
-                "session {id} was renewed but never created"
+                "session {id} was renewed, although it had never been created"
             ));
         };
         promise.until = promise.until.max(asked + promise.ttl.map_or(Duration::ZERO, shortest_lifetime));
@@ -206,7 +210,7 @@ impl Promises {
         Ok(())
     }
 
-    /// Returns whether a session was promised to exist at this time.
+    /// Returns whether a session is guaranteed not to have expired at time `at`.
     pub(crate) fn lasts(&self, id: SessionId, at: Instant) -> bool {
         self.by_id.get(&id).is_some_and(|promise| at < promise.until)
     }
@@ -218,8 +222,8 @@ impl Promises {
         }
     }
 
-    /// Checks the end of a session by a leader whose first entry was committed at `term_start`. Nobody could renew
-    /// before that, so every session got its full time again.
+    /// Checks the end of a session. `term_start` is the time at which the current leader committed its first entry.
+    /// Every session's TTL restarts at that time, because no client could renew a session earlier.
     pub(crate) fn ended(&mut self, id: SessionId, at: Instant, why: End, term_start: Instant) -> CheckOutcome {
         let Some(promise) = self.by_id.get_mut(&id) else { return Ok(()) };
         promise.until = promise.until.max(term_start + promise.ttl.map_or(Duration::ZERO, shortest_lifetime));
@@ -227,7 +231,7 @@ impl Promises {
         promise.check(id)
     }
 
-    /// Checks that no session has outlived its time by more than `slack`, given that there were no faults after
+    /// Checks that no session is overdue for expiry by more than `slack`. Assumes that there were no faults after
     /// `since`.
     pub(crate) fn none_outlives(&self, now: Instant, since: Instant, slack: Duration) -> CheckOutcome {
         for (id, promise) in self.by_id.iter().filter(|(_, promise)| promise.ended.is_none()) {
@@ -247,7 +251,7 @@ impl Promises {
         Ok(())
     }
 
-    /// Returns the number of sessions with a TTL that have not ended.
+    /// Returns the number of live sessions that have a TTL.
     pub(crate) fn left(&self) -> usize {
         self.by_id.values().filter(|promise| promise.ttl.is_some() && promise.ended.is_none()).count()
     }
@@ -268,7 +272,7 @@ impl Promise {
     }
 }
 
-/// Returns the shortest life of a session without renewals, on the world's clock.
+/// Returns how long a session is guaranteed to live without a renewal, in simulated time.
 fn shortest_lifetime(ttl: Duration) -> Duration {
     ttl * 2 * (100 - DRIFT_PERCENT) / 100
 }

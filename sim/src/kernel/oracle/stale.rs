@@ -1,8 +1,9 @@
-//! Reads against the committed log. A read shows the state of one index, for all its keys at once:
+//! Checks reads against the committed log. A read must return the state of all its keys at a single index:
 //!
-//! - a stale read, of any index that the server has reached, but never older than an earlier stale read in the same run
-//!   of the server;
-//! - a default or consistent read, of an index at least as high as any that a client had received when the read began.
+//! - A stale read may use any index that the server has reached. The index must not decrease from one stale read to the
+//!   next, unless the server restarts.
+//! - A default or consistent read must not go back in time. Its index must be at least as high as every index that
+//!   clients received before the read began.
 
 use lictor_core::api::{Consistency, Response};
 use lictor_core::id::Index;
@@ -12,12 +13,12 @@ use crate::event_log::name;
 use crate::kernel::history::{Op, entries_of, index_of, read_options};
 use crate::violation;
 
-/// Indexes that reads have shown so far.
+/// The indexes that reads have returned so far.
 #[derive(Debug)]
 pub(crate) struct Reads {
-    /// For each server, its run and the index that its stale reads have reached.
+    /// For each server, its process generation and the highest index that it has returned to a stale read.
     reached: Vec<(u64, Index)>,
-    /// Highest index that any client has received.
+    /// The highest index that any client has received.
     highest: Index,
 }
 
@@ -31,7 +32,8 @@ impl Reads {
         self.highest
     }
 
-    /// Records an index that a client received otherwise than by an operation on keys.
+    /// Records an index that a client received in a response. This method is for responses to anything other than
+    /// key-value operations.
     pub(crate) fn learn(&mut self, index: Index) {
         self.highest = self.highest.max(index);
     }
@@ -48,7 +50,7 @@ impl Reads {
             let found = model.find(|key| op.concerns(key), entries, Index(0), model.applied());
             return Err(explain(stale, op, low, found));
         };
-        // A client agent may ask a different server each time.
+        // Track servers only, because a client agent may query a different server each time.
         if let Some(reached) = self.reached.get_mut(op.host).filter(|_| stale) {
             *reached = (op.generation, index);
         }

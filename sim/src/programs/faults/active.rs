@@ -1,4 +1,4 @@
-//! A fault in progress: how it begins, what it does to requests, and when it ends.
+//! The life cycle of an active fault: how it begins, how it affects requests, and when it ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,31 +11,33 @@ use crate::programs::exchange::{Kind, Request};
 use crate::programs::judge::{Ending, Facts};
 use crate::programs::text::copy_name;
 
-/// Default durations of faults that answer with errors, of other changes to responses, and of faults of an agent.
+/// The default duration of faults that make requests fail.
 const ERROR_TIME: Duration = Duration::from_secs(2);
 const ALTERATION_TIME: Duration = Duration::from_secs(3);
 const HOST_TIME: Duration = Duration::from_secs(6);
 
-/// Default duration of a pause or stall of a copy that has no session with a TTL.
+/// The default duration of a pause or stall. It applies if the copy has no session with a TTL.
 const SHORT_OUTAGE: Duration = Duration::from_secs(5);
 
-/// Time in which gossip declares an unreachable agent failed.
+/// The time that gossip needs to declare an unreachable agent failed.
 const FAILURE_DETECTION: Duration = Duration::from_secs(12);
 
-/// Time that another copy gets to acquire a free lock, and then to act, before the former holder returns.
+/// The time limit for a lock takeover. Another copy has this long to acquire the free lock before the former holder's
+/// fault ends. The new holder then gets `SUCCESSOR_TIME` to act.
 const TAKEOVER_TIME: Duration = Duration::from_secs(12);
 const SUCCESSOR_TIME: Duration = Duration::from_secs(4);
 
-/// Longest default duration of any fault.
+/// The upper limit on the default duration of any fault.
 const LONGEST_OUTAGE: Duration = Duration::from_secs(120);
 
-/// Longest time that a fault waits for a request of a copy.
+/// The maximum time that a fault waits for a copy to send a request.
 const REQUEST_WAIT: Duration = Duration::from_secs(6);
 
-/// Longest time that the cluster gets to become healthy after a fault of an agent.
+/// The timeout for the cluster to become healthy again. It applies after a fault that targets an agent.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
 
-/// Time for which a query blocks before it is answered early. This keeps a correct watch from looking like a busy loop.
+/// How long a query blocks before a fault answers it early. The delay keeps a correct watch from looking like a busy
+/// loop.
 pub(super) const EARLY_WAKE: Duration = Duration::from_millis(400);
 
 /// The facts about the cluster that faults depend on.
@@ -46,10 +48,10 @@ pub(in crate::programs) struct ClusterState {
     pub(in crate::programs) is_healthy: bool,
 }
 
-/// Something that the event loop must do for a fault.
+/// An action that the event loop must perform for a fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::programs) enum Command {
-    /// Records the start or the end of a fault. `copies` is empty for a fault of a server.
+    /// Records the start of a fault. `copies` is empty if the fault targets a server.
     Began {
         copies: Vec<usize>,
         label: String,
@@ -69,28 +71,28 @@ pub(in crate::programs) enum Command {
     Restart(u64),
     Isolate(u64),
     Heal(u64),
-    /// Keeps the current state for stale reads.
+    /// Saves the leader's current state for serving stale reads.
     Freeze,
 }
 
-/// What happens to a request that has no reply yet.
+/// How the active faults affect a request that has no reply yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::programs) enum Treatment {
     Proceed,
-    /// The request is not sent to the agent yet.
+    /// The request is held back instead of being sent to the agent.
     Wait,
     Fail(StatusCode, &'static str),
     Disconnect,
-    /// The read is answered without blocking.
+    /// The read is answered without blocking, and its response is altered.
     Alter(Alteration),
 }
 
-/// A change to the response to a read.
+/// A way in which a fault alters the response to a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::programs) enum Alteration {
-    /// The index is far above the real one, so that the next real index is lower.
+    /// The response has an index far above the real one, so that the next real index appears to go backwards.
     RaisedIndex,
-    /// The query has sent a raised index, and gets the real one.
+    /// The response has the real index. This index is lower than the raised index that the client sent in its query.
     LowerIndex,
     ZeroIndex,
     Early,
@@ -112,26 +114,28 @@ impl Alteration {
 #[derive(Debug)]
 pub(super) struct Active {
     action: Action,
-    /// The copies that are affected, and the agents.
+    /// The copies that the fault affects.
     copies: Vec<usize>,
     hosts: Vec<u64>,
     label: String,
     began: Duration,
     length: Duration,
-    /// If the fault ends once another copy has taken over the lock: the least duration, and the time of the takeover.
+    /// Set if the fault ends once another copy takes over the lock. Holds the minimum duration of the fault and the
+    /// time of the takeover.
     until_takeover: Option<(Duration, Option<Duration>)>,
-    /// The first request of each copy that the fault has affected. The duration counts from there.
+    /// For each copy, the time at which the fault first affected one of its requests. The fault's duration is measured
+    /// from that time.
     hits: BTreeMap<usize, Duration>,
-    /// The watches whose index was changed, by copy and resource.
+    /// The watches whose index was altered, as pairs of the program instance and the watched resource.
     altered: BTreeSet<(usize, u64)>,
-    /// The copies that have written, and must therefore get current data.
+    /// The copies that have sent a write, and must therefore not get stale reads.
     writers: BTreeSet<usize>,
-    /// The end of the fault, while the cluster recovers from it.
+    /// The time at which the fault ended. The fault stays active until the cluster has recovered.
     healed_at: Option<Duration>,
 }
 
 impl Active {
-    /// Begins a fault. `trigger` describes the request that has triggered it.
+    /// Begins a fault. `trigger` describes the request that triggered it.
     pub(super) fn begin(
         fault: &Fault,
         (copies, hosts): (Vec<usize>, Vec<u64>),
@@ -176,7 +180,7 @@ impl Active {
         active
     }
 
-    /// Returns the name of the target.
+    /// Returns the name of the fault's target for use in messages.
     fn subject(&self, facts: &Facts) -> String {
         match (&self.copies[..], &self.hosts[..]) {
             (_, [host, ..]) if self.action.is_for_host() => format!("agent n{host}"),
@@ -206,7 +210,7 @@ impl Active {
         }
     }
 
-    /// Advances the fault. Returns whether it is still active.
+    /// Ends the fault if it is due. Returns whether the fault is still active.
     pub(super) fn advance(&mut self, facts: &Facts, cluster: ClusterState, commands: &mut Vec<Command>) -> bool {
         if self.healed_at.is_none() && self.is_due(facts) {
             self.healed_at = Some(facts.now);
@@ -230,7 +234,8 @@ impl Active {
             if is_taken && !self.copies.iter().any(|copy| facts.is_holder(*copy)) {
                 taken_at.get_or_insert(now);
             }
-            // A former holder that still acts while it is cut off must get the time to break `two-leaders`.
+            // Extend the fault while a cut-off former holder keeps acting, so that it has time to violate
+            // `two-leaders`.
             let still_acts = self
                 .copies
                 .iter()
@@ -274,20 +279,22 @@ impl Active {
         self.healed_at.is_none() && self.copies.contains(&copy)
     }
 
-    /// Returns whether the fault keeps the reply to a request from its copy for now.
+    /// Returns whether the fault currently withholds the reply to a request.
     pub(super) fn holds_reply(&self, request: &Request) -> bool {
         self.action == Action::Stall && self.affects(request.copy) && request.kind == Kind::Watch
     }
 
-    /// Notes that a request was sent or has a reply.
+    /// Records that a request was sent or received a reply.
     pub(super) fn observe(&mut self, request: &Request) {
-        // Consul's stale default reads come from a former leader, which a client that has just written is not using.
+        // In Consul, only a former leader returns stale data for a default read. A client that has just written is not
+        // connected to a former leader.
         if !request.kind.is_read() && request.kind != Kind::Renew {
             self.writers.insert(request.copy);
         }
     }
 
-    /// Decides about a request that has waited for `age`. If `is_sent`, it is a blocking query that the agent has received.
+    /// Decides how the fault affects a request. `age` is how long the request has been open. If `is_sent` is true, the
+    /// request is a blocking query that the agent has already received.
     pub(super) fn treat(&mut self, now: Duration, request: &Request, age: Duration, is_sent: bool) -> Treatment {
         let (copy, is_watch) = (request.copy, request.kind == Kind::Watch);
         if !self.affects(copy) || self.hits.get(&copy).is_some_and(|hit| now >= *hit + self.length) {
@@ -321,13 +328,14 @@ impl Active {
     }
 }
 
-/// Returns whether a fault keeps its copies from reaching the servers. A fault of a client agent affects that agent's copy.
+/// Returns whether a fault prevents the affected copies from reaching the servers. A fault that targets a client agent
+/// affects the copy that uses this agent.
 const fn cuts_off(action: Action) -> bool {
     matches!(action, Action::CutOff | Action::Stall | Action::Crash | Action::Isolate)
 }
 
-/// Returns the default duration of a fault of a copy. If the fault should end sooner once another copy has taken over the
-/// copy's lock, also returns the least duration.
+/// Returns the default duration of a fault. Some faults end early once another copy takes over the lock. For those
+/// faults, also returns the minimum duration.
 fn default_length(action: Action, copy: Option<usize>, facts: &Facts) -> (Duration, Option<Duration>) {
     let length = match action {
         Action::Invalidate | Action::DropReply => Duration::ZERO,

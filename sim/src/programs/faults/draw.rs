@@ -1,4 +1,4 @@
-//! Draws the faults of a seed.
+//! Generates the faults of a plan from a seed.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use super::parse::Size;
 use super::plan::{Action, Fault, Plan, Target};
 use crate::programs::exchange::Kind;
 
-/// All faults that seeds draw. Consecutive seeds begin with consecutive rows, so 20 seeds try each row, and the first
-/// few seeds try the rows that find the most common bugs.
+/// The table of all faults that can be generated. Each seed starts one row later than the previous seed, so any 20
+/// consecutive seeds cover every row. The first rows find the most common bugs.
 const FAULTS: [(Action, Target, Option<Kind>); 20] = [
     (Action::Pause, Target::Holder, Some(Kind::Write)),
     (Action::ElectionErrors, Target::All, None),
@@ -33,14 +33,15 @@ const FAULTS: [(Action, Target, Option<Kind>); 20] = [
     (Action::CutOff, Target::Waiter, None),
 ];
 
-/// Number of times that a plan goes through its faults. Its time limit usually ends it during the first round.
+/// The number of times that a plan repeats the set of faults. The time limit usually ends the run during the first
+/// round.
 const ROUNDS: usize = 10;
 
-/// Longest delay before a fault, in milliseconds.
+/// The maximum delay before a fault, in milliseconds.
 const MAX_DELAY_MS: u64 = 1_000;
 
 impl Plan {
-    /// Draws a plan with the given kinds of fault, in which no fault begins after `duration`.
+    /// Generates a plan from a seed, using only the given kinds of fault. No fault begins after `duration`.
     pub(in crate::programs) fn draw(seed: u64, size: Size, actions: &[Action], duration: Duration) -> Self {
         let mut rng = Rng::seeded(seed);
         let rows: Vec<_> = FAULTS.into_iter().filter(|(action, ..)| actions.contains(action)).collect();

@@ -1,8 +1,9 @@
 //! Decides when each fault of a plan fires.
 //!
-//! Faults fire in the order of the plan. A fault normally waits until the program has recovered from the previous one, so
-//! that each violation has a clear cause. There are two exceptions. A fault with `at` waits only for its time. A fault that
-//! is triggered by an acquisition does not wait, because locks change hands at the start and during other faults.
+//! Faults fire in the order of the plan. A fault normally waits until the program has recovered from the previous one,
+//! so that each violation has a clear cause. There are two exceptions. A fault with `at` waits only for its start time.
+//! A fault that is triggered by a lock acquisition does not wait, because locks change hands at startup and during
+//! other faults.
 
 use std::time::Duration;
 
@@ -13,19 +14,21 @@ use super::plan::{Action, Fault, Plan, Target};
 use crate::programs::exchange::{INDEX_JUMP, Kind, Request};
 use crate::programs::judge::{Ending, Facts};
 
-/// Longest time that a fault waits for its trigger or target, if a seed has drawn it, and otherwise.
+/// How long a generated fault waits for its trigger or target before timing out. Faults from a plan file use
+/// `GIVEN_WAIT` instead.
 const DRAWN_WAIT: Duration = Duration::from_secs(3);
 const GIVEN_WAIT: Duration = Duration::from_secs(20);
 
-/// Time after its TTL at which the session of a stopped or unreachable copy expires. Consul only promises the TTL,
-/// although it usually waits twice as long.
+/// The grace period after a session's TTL has run out. If the session's copy is stopped or unreachable, the session
+/// expires after this period. Consul guarantees only the TTL, although it usually waits twice as long.
 const EXPIRY_MARGIN: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(in crate::programs) struct Injector {
     plan: Plan,
     rng: Rng,
-    /// The position of the next fault, the time at which it was armed, and the time since which the run only waits for it.
+    /// The index of the next fault. `armed_at` records when that fault was armed. `awaited_since` records when that
+    /// fault became the only thing that the run is waiting for.
     next: usize,
     armed_at: Option<Duration>,
     awaited_since: Option<Duration>,
@@ -33,7 +36,7 @@ pub(in crate::programs) struct Injector {
     has_raised_index: bool,
     commands: Vec<Command>,
     pub(in crate::programs) fired: Vec<Fault>,
-    /// The position of the first fault that found no trigger or target.
+    /// The index of the first fault that found no trigger or target.
     first_skipped: Option<usize>,
 }
 
@@ -61,18 +64,18 @@ impl Injector {
         !self.active.is_empty()
     }
 
-    /// Returns the position of the first fault that has not fired.
+    /// Returns the index of the first fault that has not fired.
     pub(in crate::programs) fn first_unfired(&self) -> Option<usize> {
         self.first_skipped.or((self.next < self.plan.faults.len()).then_some(self.next))
     }
 
-    /// Returns whether all faults are over and the run has lasted long enough.
+    /// Returns whether all faults have ended and the run has reached its minimum duration.
     pub(in crate::programs) fn is_done(&self, now: Duration) -> bool {
         self.next == self.plan.faults.len() && self.active.is_empty() && now >= self.plan.duration
     }
 
-    /// Ends the faults that are due, and arms, fires or skips the next one. `is_settled` says whether the program has
-    /// recovered from all faults so far.
+    /// Ends the faults that are due. Then arms, fires or skips the next fault. `is_settled` says whether the program
+    /// has recovered from all faults so far.
     pub(in crate::programs) fn advance(&mut self, facts: &Facts, cluster: ClusterState, is_settled: bool) {
         self.active.retain_mut(|active| active.advance(facts, cluster, &mut self.commands));
         self.expire_sessions(facts);
@@ -106,15 +109,15 @@ impl Injector {
             && (fault.action, fault.target) == (Action::Pause, Target::Holder)
             && fault.on.is_some()
         {
-            // A holder that neither reads nor writes is paused all the same.
+            // If the holder neither reads nor writes, pause it anyway without a trigger.
             (self.plan.faults[self.next].on, self.awaited_since) = (None, None);
         } else {
             self.first_skipped.get_or_insert(self.next);
-            self.go_on();
+            self.move_to_next_fault();
         }
     }
 
-    fn go_on(&mut self) {
+    fn move_to_next_fault(&mut self) {
         (self.next, self.armed_at, self.awaited_since) = (self.next + 1, None, None);
     }
 
@@ -122,7 +125,8 @@ impl Injector {
         self.armed_at.is_some_and(|armed| now >= armed + fault.after)
     }
 
-    /// Ends the sessions that their processes cannot renew, as early as Consul may. This halves the length of a run.
+    /// Expires the sessions of any copy that cannot renew them. The sessions expire as early as Consul allows, which
+    /// halves the length of a run.
     fn expire_sessions(&mut self, facts: &Facts) {
         for (id, session) in facts.sessions.iter().filter(|(_, session)| session.ending.is_none()) {
             let process = &facts.copies[session.copy];
@@ -133,7 +137,8 @@ impl Injector {
         }
     }
 
-    /// Fires a fault if it has a target. `trigger` is the request that triggers it, with the words that say when.
+    /// Fires a fault if it has a target, and returns whether it fired. `trigger` holds the triggering request and a
+    /// phrase for the report. The phrase says when the fault fired.
     fn fire(&mut self, fault: &Fault, facts: &Facts, cluster: ClusterState, trigger: Option<(&Request, &str)>) -> bool {
         let Some(targets) = self.targets(fault, facts, cluster, trigger.map(|(request, _)| request.copy)) else {
             return false;
@@ -142,11 +147,12 @@ impl Injector {
         self.has_raised_index |= fault.action == Action::IndexBackwards;
         self.active.push(Active::begin(fault, targets, &trigger, facts, &mut self.commands));
         self.fired.push(fault.clone());
-        self.go_on();
+        self.move_to_next_fault();
         true
     }
 
-    /// Returns the copies and the hosts that a fault strikes. A fault that a request triggers strikes the `sender`.
+    /// Returns the copies and hosts that a fault affects. If a request triggered the fault, the fault affects the
+    /// request's `sender`.
     fn targets(
         &mut self,
         fault: &Fault,
@@ -155,7 +161,7 @@ impl Injector {
         sender: Option<usize>,
     ) -> Option<(Vec<usize>, Vec<u64>)> {
         let uses_locks = facts.last_lock.is_some();
-        let is_meant = |copy: usize| match fault.target {
+        let is_match = |copy: usize| match fault.target {
             Target::Leader | Target::Follower | Target::Host(_) => false,
             Target::Any | Target::All => true,
             Target::Holder => !uses_locks || facts.is_holder(copy),
@@ -169,7 +175,7 @@ impl Injector {
                 && !(process.is_paused || process.is_cut_off)
                 && (fault.action != Action::Invalidate || has_session())
         };
-        let mut copies: Vec<usize> = facts.running().filter(|copy| is_meant(*copy) && is_available(*copy)).collect();
+        let mut copies: Vec<usize> = facts.running().filter(|copy| is_match(*copy) && is_available(*copy)).collect();
         match fault.target {
             Target::Leader => return Some((Vec::new(), vec![cluster.leader?])),
             Target::Follower => {
@@ -204,14 +210,14 @@ impl Injector {
 
     /// Handles a request before it is sent to the agent.
     pub(in crate::programs) fn handle_request(&mut self, facts: &Facts, cluster: ClusterState, request: &Request) {
-        let fault = self.triggered_by(request, facts.now).filter(strikes_before_request);
+        let fault = self.triggered_by(request, facts.now).filter(fires_before_request);
         if let Some(fault) = fault {
             self.fire(&fault, facts, cluster, Some((request, "just before it sends")));
         }
         self.active.iter_mut().for_each(|active| active.observe(request));
     }
 
-    /// Handles the agent's reply before the copy gets it. Returns whether the reply is dropped.
+    /// Handles the agent's reply before it is delivered to the copy. Returns whether the reply must be dropped.
     pub(in crate::programs) fn handle_reply(
         &mut self,
         facts: &Facts,
@@ -219,7 +225,7 @@ impl Injector {
         request: &Request,
         is_success: bool,
     ) -> bool {
-        let fault = self.triggered_by(request, facts.now).filter(|fault| is_success && !strikes_before_request(fault));
+        let fault = self.triggered_by(request, facts.now).filter(|fault| is_success && !fires_before_request(fault));
         let is_dropped = fault.is_some_and(|fault| {
             self.fire(&fault, facts, cluster, Some((request, "just after the success of")))
                 && fault.action == Action::DropReply
@@ -228,7 +234,8 @@ impl Injector {
         is_dropped
     }
 
-    /// Decides about a request that has waited for `age`. If `is_sent`, it is a blocking query that the agent has received.
+    /// Decides how the active faults affect a request. `age` is how long the request has been open. If `is_sent` is
+    /// true, the request is a blocking query that the agent has already received.
     pub(in crate::programs) fn treat(
         &mut self,
         facts: &Facts,
@@ -249,14 +256,15 @@ impl Injector {
         }
     }
 
-    /// Returns whether a fault keeps the reply to a request from its copy for now.
+    /// Returns whether any active fault currently withholds the reply to a request.
     pub(in crate::programs) fn holds_reply(&self, request: &Request) -> bool {
         self.active.iter().any(|active| active.holds_reply(request))
     }
 }
 
-/// Returns whether a fault strikes before its trigger reaches the agent. A write is most dangerous if it is delayed.
-fn strikes_before_request(fault: &Fault) -> bool {
+/// Returns whether a fault fires before its triggering request reaches the agent. Faults fire before writes, because a
+/// delayed write is the most likely to expose a bug.
+fn fires_before_request(fault: &Fault) -> bool {
     fault.on == Some(Kind::Write) && fault.action != Action::DropReply
 }
 

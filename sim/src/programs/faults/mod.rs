@@ -1,4 +1,5 @@
-//! Faults that are aimed at a program: what they are, which ones a seed draws, and when they strike.
+//! The faults that target a program under test. This module defines the faults, generates them from a seed, and decides
+//! when to inject them.
 
 mod active;
 mod draw;

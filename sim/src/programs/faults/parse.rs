@@ -14,13 +14,13 @@ use crate::programs::text::printable;
 
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// Most characters of the plan that an error repeats.
+/// The maximum length of a plan excerpt in an error message, in characters.
 const SHOWN: usize = 40;
 
 const PLAN_KEYS: [&str; 7] = ["seed", "servers", "copies", "client_agents", "duration", "faults", "comment"];
 const FAULT_KEYS: [&str; 5] = ["at", "on", "after", "for", "comment"];
 
-/// The size of the cluster according to the options, if they give one, and the defaults.
+/// The cluster size from the command-line options. A field is `None` if its option was not given.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::programs) struct Size {
     pub(in crate::programs) servers: Option<u32>,
@@ -110,7 +110,8 @@ impl Plan {
                 "`for` must be longer than 0s"
             }
             Fault { at: Some(at), .. } if latest.is_some_and(|latest| at < latest) => {
-                "`at` is earlier than that of a previous fault: list the faults in the order in which they fire"
+                "this fault's `at` is earlier than the `at` of a previous fault: list the faults in chronological \
+                 order"
             }
             Fault { target: Target::Waiter, on: Some(Kind::Acquire), .. } => {
                 "this fault can never fire, because a copy that acquires a lock is no longer a `waiter`: use `any`"
@@ -184,7 +185,7 @@ mod tests {
     const UNSET: Size = Size { servers: None, copies: None };
 
     #[test]
-    fn drawn_plans_are_read_back() {
+    fn generated_plans_round_trip_through_json() {
         for seed in 0..30 {
             let drawn = Plan::draw(seed, UNSET, Action::value_variants(), Duration::from_secs(45));
             let plan = Plan { fault_limit: None, duration: Duration::from_millis(1_500), ..drawn };
@@ -202,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_faults_are_rejected_with_their_place() {
+    fn invalid_faults_are_rejected_with_their_path() {
         for (fault, error) in [
             (r#"{"puase": "holder"}"#, "unknown fault `puase`"),
             (r#"{"pause": "holder", "kill": "any"}"#, "exactly one"),

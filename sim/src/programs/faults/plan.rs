@@ -1,4 +1,4 @@
-//! The plan of a run: its cluster and its faults, each with the request that triggers it.
+//! The plan of a run. A plan describes the cluster, the faults, and the request that triggers each fault.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::programs::text::copy_name;
 pub(in crate::programs) const MAX_SERVERS: u32 = 7;
 pub(in crate::programs) const MAX_COPIES: usize = 16;
 
-/// Longest duration in a plan or an option.
+/// The maximum duration that a plan or an option may specify.
 pub(in crate::programs) const MAX_DURATION: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// What a fault does.
@@ -27,21 +27,21 @@ pub(in crate::programs) enum Action {
     Invalidate,
     /// Apply a write, and then close the connection without a response
     DropReply,
-    /// Kill a copy with SIGKILL, and start it again
+    /// Kill a copy with SIGKILL, and restart it
     Kill,
     /// Close connections without a response, as when the agent restarts
     Reset,
-    /// Kill the leader of the servers, and start it again
+    /// Kill the raft leader, and restart it
     Crash,
-    /// Partition the leader of the servers from the cluster
+    /// Partition the raft leader from the cluster
     Isolate,
-    /// Answer a blocking query with a lower index than it sent
+    /// Answer a blocking query with a lower index than the query sent
     IndexBackwards,
     /// Answer blocking queries with the index 0
     IndexZero,
     /// Answer blocking queries early, although nothing has changed
     SpuriousWake,
-    /// Answer reads that have the default consistency with outdated data
+    /// Return outdated data to reads that use the default consistency mode
     StaleRead,
     /// Answer with status 500, as during an election
     ElectionErrors,
@@ -56,21 +56,21 @@ impl Action {
     }
 }
 
-/// Returns the name by which options and plans refer to a value.
+/// Returns the name of an enum value as it is written in options and plans.
 pub(in crate::programs) fn name_of(value: &impl ValueEnum) -> String {
     value.to_possible_value().expect("every value has a name").get_name().to_owned()
 }
 
-/// What a fault strikes. Targets other than `Copy` and `Host` are resolved when the fault fires.
+/// The target of a fault. Targets other than `Copy` and `Host` are resolved when the fault fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::programs) enum Target {
-    /// A copy that holds a lock, or any copy of a program that uses no locks.
+    /// A copy that holds a lock. If the program uses no locks, any copy qualifies.
     Holder,
     /// A copy that holds no lock.
     Waiter,
     Any,
     All,
-    /// The copy at this position, from 0.
+    /// The copy with the given zero-based index.
     Copy(usize),
     Leader,
     Follower,
@@ -98,11 +98,12 @@ pub(in crate::programs) struct Fault {
     pub(in crate::programs) target: Target,
     /// The kind of request that triggers the fault.
     pub(in crate::programs) on: Option<Kind>,
-    /// The earliest time from the start of the run. Without it, the fault waits for the recovery from the previous one.
+    /// The earliest time at which the fault fires, measured from the start of the run. If `None`, the fault waits until
+    /// the program has recovered from the previous fault.
     pub(in crate::programs) at: Option<Duration>,
-    /// An additional delay.
+    /// An additional delay before the fault fires.
     pub(in crate::programs) after: Duration,
-    /// The duration. Without it, the fault chooses one that suits the program.
+    /// The duration of the fault, or `None` to choose a default that suits the program.
     pub(in crate::programs) length: Option<Duration>,
 }
 
@@ -139,17 +140,18 @@ fn duration_text(duration: Duration) -> String {
 pub(in crate::programs) struct Plan {
     pub(in crate::programs) seed: u64,
     pub(in crate::programs) servers: u32,
-    /// The number of copies, and of client agents.
+    /// The number of copies of the program. Each copy has one client agent.
     pub(in crate::programs) copies: usize,
-    /// The least duration of the run.
+    /// The minimum duration of the run.
     pub(in crate::programs) duration: Duration,
     pub(in crate::programs) faults: Vec<Fault>,
-    /// For a plan that a seed has drawn, the time after which no further fault begins. Such a plan has more faults than fit.
+    /// The cutoff time for starting faults, set only in generated plans. A generated plan has more faults than fit into
+    /// this time.
     pub(in crate::programs) fault_limit: Option<Duration>,
 }
 
 impl Plan {
-    /// Formats the plan as JSON. `copies_key` is the name under which it has the number of copies.
+    /// Formats the plan as JSON. `copies_key` is the key to use for the number of copies.
     pub(in crate::programs) fn to_json(&self, copies_key: &str) -> String {
         let Self { seed, servers, copies, .. } = self;
         let duration = Some(self.duration).filter(|duration| !duration.is_zero());

@@ -1,8 +1,9 @@
-//! The guard: a small process between `lictor-sim test` and each copy of the program.
+//! The guard, a small supervisor process that runs between `lictor-sim test` and each copy of the program.
 //!
-//! The guard starts the program and adopts its orphaned descendants. It kills all of them when the program exits, at
-//! SIGTERM, or when its own standard input ends. That input is a socket to `lictor-sim test`, so no process survives even
-//! if `lictor-sim test` is killed. Before the guard exits, it writes the program's [`Exit`] to the socket as JSON.
+//! The guard starts the program and adopts the program's orphaned descendants. The guard kills all these processes when
+//! the program exits, when SIGTERM arrives, or when the guard's standard input is closed. That input is a socket to
+//! `lictor-sim test`, so no process survives even if `lictor-sim test` is killed. Before the guard exits, it writes the
+//! program's [`Exit`] to the socket as JSON.
 
 use std::ffi::{OsStr, OsString};
 use std::fmt;
@@ -21,7 +22,8 @@ use super::tree::signal_descendants;
 /// The hidden subcommand that runs a guard.
 pub(crate) const COMMAND: &str = "guard";
 
-/// Time after which the guard gives up on processes that it cannot kill, such as those of another user.
+/// How long the guard tries to kill processes before giving up. For example, the guard cannot kill the processes of
+/// another user.
 const KILL_LIMIT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
@@ -35,7 +37,7 @@ pub(crate) struct Args {
 pub(in crate::programs) enum Exit {
     Status(i32),
     Signal(i32),
-    /// The program could not be started, for this reason.
+    /// The program could not be started, for the given reason.
     NotStarted(String),
 }
 
@@ -49,12 +51,12 @@ impl fmt::Display for Exit {
     }
 }
 
-/// Runs the program until it and all its descendants are gone.
+/// Runs the program, waits until it and all its descendants have exited, and reports how it ended.
 pub(crate) fn run(args: &Args) {
     let exit =
         supervise(&args.command).unwrap_or_else(|error| Exit::NotStarted(describe_failure(&args.command[0], &error)));
     let report = serde_json::to_vec(&exit).expect("an exit should serialize to JSON");
-    // The owner may be gone.
+    // Ignore errors, because `lictor-sim test` may already have exited.
     let _ = rustix::io::write(io::stdin(), &report);
 }
 
@@ -75,7 +77,8 @@ fn kill_all() {
     signal_descendants(std::process::id(), Signal::KILL);
 }
 
-/// Kills the program. The main thread then reports its end and exits, unless a process cannot be killed.
+/// Kills the program. The main thread then reports the exit and returns. If a process cannot be killed, the guard exits
+/// after `KILL_LIMIT`.
 fn shut_down() {
     kill_all();
     std::thread::sleep(KILL_LIMIT);
@@ -84,7 +87,7 @@ fn shut_down() {
 }
 
 fn supervise(command: &[OsString]) -> io::Result<Exit> {
-    // In a session of its own, the guard does not receive Ctrl-C, and the program cannot use the user's terminal.
+    // In a new session, the guard does not receive Ctrl-C, and the program cannot use the user's terminal.
     setsid()?;
     set_child_subreaper(Some(getpid()))?;
     on_signal(shut_down)?;

@@ -7,12 +7,12 @@ use tokio::signal::unix::{SignalKind, signal};
 
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
-/// Starts to handle SIGINT and SIGTERM.
+/// Installs the handlers for SIGINT and SIGTERM.
 pub(in crate::programs) fn listen() -> io::Result<()> {
     on_signal(|| INTERRUPTED.store(true, Ordering::Relaxed))
 }
 
-/// Runs `action` on another thread at the first SIGINT or SIGTERM.
+/// Runs `action` on a new thread when the first SIGINT or SIGTERM arrives.
 pub(super) fn on_signal(action: fn()) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let (mut interrupt, mut terminate) = {

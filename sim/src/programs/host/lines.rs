@@ -1,18 +1,18 @@
-//! Splits the output of a program into lines, and removes the escape sequences that it writes for a terminal.
+//! Splits a program's output into lines and strips terminal escape sequences.
 
-/// Most bytes of a line. The rest of a longer line is discarded.
+/// The maximum length of a line, in bytes. The rest of a longer line is discarded.
 const MAX_LINE_BYTES: usize = 4096;
 
-/// Position within an escape sequence.
+/// The state of the escape sequence parser.
 #[derive(Clone, Copy, Debug, Default)]
 enum State {
     #[default]
     Text,
-    /// After the escape character.
+    /// The parser has just read the escape character.
     Escape,
-    /// In a control sequence, such as a color.
+    /// The parser is inside a control sequence, such as a color code.
     Control,
-    /// In a command string, such as a window title or a link.
+    /// The parser is inside a command string, such as a window title or a link.
     String,
 }
 
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn endless_line_is_cut() {
+    fn overlong_line_is_truncated() {
         let mut splitter = Splitter::default();
         assert!(splitter.feed(&[b'x'; 10 * MAX_LINE_BYTES]).is_empty());
         assert_eq!(splitter.finish().unwrap().len(), MAX_LINE_BYTES);

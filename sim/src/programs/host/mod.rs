@@ -1,4 +1,5 @@
-//! The real machine: the processes of the programs under test, the ports that they call, and signals.
+//! The interface to the real machine: the processes of the programs under test, the ports that they connect to, and
+//! signals.
 
 pub(super) mod guard;
 pub(super) mod interrupt;

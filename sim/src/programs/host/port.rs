@@ -1,7 +1,7 @@
 //! Serves HTTP on a loopback port, and passes each request to an event loop.
 //!
-//! Each port limits its connections, its request rate, and the memory of requests and of responses that the client has
-//! not read. A client that exceeds a limit is slowed down or gets status 429.
+//! Each port limits its connection count, its request rate, and the memory used by requests and unread responses. A
+//! client that exceeds a limit is throttled or gets status 429.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,31 +17,32 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-/// Most open connections. Consul has the same default for each client.
+/// The maximum number of open connections. This matches Consul's default limit per client.
 const MAX_CONNECTIONS: usize = 200;
 
-/// Average time between two requests, and the time by which a burst may run ahead of that rate.
+/// The rate limit, as the minimum average interval between requests. A burst of requests may get ahead of this schedule
+/// by up to `BURST`.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(2);
 const BURST: Duration = Duration::from_millis(200);
 
-/// Largest request head and request body.
+/// The maximum size of a request's head.
 const MAX_HEAD_BYTES: usize = 16 << 10;
 const MAX_BODY_BYTES: usize = 1 << 20;
 
-/// Most memory for the bodies of all requests in progress, and for all unread responses.
+/// The memory limit for the bodies of all requests in progress.
 const REQUEST_MEMORY: usize = 4 << 20;
 pub(in crate::programs) const RESPONSE_MEMORY: usize = 16 << 20;
 
-/// A complete request that waits for its response.
+/// A fully received request that is waiting for its response.
 #[derive(Debug)]
 pub(in crate::programs) struct Arrival {
-    /// The number that was given to [`listen`].
+    /// The `number` that was passed to [`listen`].
     pub(in crate::programs) port: usize,
     pub(in crate::programs) request: Request<Bytes>,
     pub(in crate::programs) responder: Responder,
 }
 
-/// The connection of a request. Dropping it closes the connection without a response.
+/// A handle for responding to a request. Dropping it closes the connection without a response.
 #[derive(Debug)]
 pub(in crate::programs) struct Responder {
     sender: oneshot::Sender<Response<Bytes>>,
@@ -59,12 +60,12 @@ impl Responder {
             response = too_much_unread();
         }
         self.unread.fetch_add(response.body().len(), Ordering::Relaxed);
-        // The client may be gone.
+        // Ignore errors, because the client may have disconnected.
         let _ = self.sender.send(response.map(|body| Bytes::from_owner(UnreadBody { body, unread: self.unread })));
     }
 }
 
-/// A response body that counts as unread until it has been written to its connection.
+/// A response body. The body counts as unread until it has been written to its connection.
 struct UnreadBody {
     body: Bytes,
     unread: Arc<AtomicUsize>,
@@ -87,9 +88,9 @@ pub(in crate::programs) fn plain(status: StatusCode, text: impl Into<String>) ->
     lictor_api::response::plain(status, text.into())
 }
 
-/// Returns the response that replaces another one when [`RESPONSE_MEMORY`] is used up.
+/// Returns the error response to send when [`RESPONSE_MEMORY`] is exhausted.
 pub(in crate::programs) fn too_much_unread() -> Response<Bytes> {
-    plain(StatusCode::TOO_MANY_REQUESTS, "too many responses have not been read")
+    plain(StatusCode::TOO_MANY_REQUESTS, "too many responses are waiting for the client to read them")
 }
 
 struct Port<T> {
@@ -97,11 +98,12 @@ struct Port<T> {
     sender: mpsc::Sender<T>,
     request_memory: Semaphore,
     unread: Arc<AtomicUsize>,
-    /// The time at which the next request is due at the permitted rate.
+    /// The earliest time at which the rate limit permits the next request. The burst allowance is not included.
     next_request: Mutex<Instant>,
 }
 
-/// Listens on `tcp_port` of 127.0.0.1, or on a free port if that is 0, until the tokio runtime ends. Returns the address.
+/// Listens on 127.0.0.1 and returns the bound address. If `tcp_port` is 0, a free port is chosen. The listener runs
+/// until the tokio runtime shuts down.
 pub(in crate::programs) async fn listen<T: From<Arrival> + Send + 'static>(
     tcp_port: u16,
     number: usize,
@@ -121,7 +123,7 @@ async fn accept<T: From<Arrival> + Send + 'static>(listener: TcpListener, port: 
     let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     while let Ok(slot) = Arc::clone(&connections).acquire_owned().await {
         let Ok((stream, _)) = listener.accept().await else {
-            // The usual cause is a lack of file descriptors, which ends when connections close.
+            // The usual cause is running out of file descriptors, which resolves itself as connections close.
             tokio::time::sleep(BURST).await;
             continue;
         };
@@ -141,10 +143,10 @@ async fn accept<T: From<Arrival> + Send + 'static>(listener: TcpListener, port: 
 }
 
 impl<T: From<Arrival>> Port<T> {
-    /// Returns the event loop's response. An error closes the connection.
+    /// Passes a request to the event loop and returns the response. An error closes the connection.
     async fn handle(&self, request: Request<Incoming>) -> io::Result<Response<Bytes>> {
         let closed = || io::Error::from(io::ErrorKind::ConnectionReset);
-        let delay = self.take_turn();
+        let delay = self.reserve_slot();
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
@@ -155,7 +157,7 @@ impl<T: From<Arrival>> Port<T> {
             _ => Some(self.request_memory.acquire_many(size).await.map_err(|_| closed())?),
         };
         let body = match Limited::new(body, MAX_BODY_BYTES).collect().await {
-            // A copy does not keep the connection's buffer alive in the simulator's history.
+            // Copy the body, so that the simulator's history does not keep the connection's buffer alive.
             Ok(body) => Bytes::copy_from_slice(&body.to_bytes()),
             Err(error) if error.is::<LengthLimitError>() => {
                 let text = format!("the request body is larger than {MAX_BODY_BYTES} bytes");
@@ -170,11 +172,12 @@ impl<T: From<Arrival>> Port<T> {
         response.await.map_err(|_| closed())
     }
 
-    /// Returns how long a new request must wait to stay within the permitted rate.
-    fn take_turn(&self) -> Duration {
+    /// Reserves a slot in the rate limiter, and returns how long the request must wait for it.
+    fn reserve_slot(&self) -> Duration {
         let (mut next, now) =
             (self.next_request.lock().expect("no thread panics while it holds the lock"), Instant::now());
-        // Requests that their clients abandon while they wait must not delay later requests without limit.
+        // Cap the backlog. Otherwise, requests that were abandoned while waiting could delay later requests
+        // indefinitely.
         *next = (*next).clamp(now, now + BURST + REQUEST_INTERVAL * MAX_CONNECTIONS as u32) + REQUEST_INTERVAL;
         next.duration_since(now).saturating_sub(BURST)
     }

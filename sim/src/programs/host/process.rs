@@ -1,7 +1,7 @@
 //! Starts a program on a pseudo-terminal, under a [guard](super::guard), and reads its output.
 //!
-//! Most runtimes buffer their output if it goes to a pipe. On a terminal they write each line at once, so the time at
-//! which a line is read is close to the time at which it was printed.
+//! Most language runtimes buffer output that goes to a pipe. On a terminal they flush each line immediately, so a line
+//! is read soon after it is printed.
 
 use std::ffi::OsString;
 use std::io;
@@ -24,18 +24,20 @@ use super::guard::{self, Exit};
 use super::lines::Splitter;
 use super::tree::signal_descendants;
 
-/// Size of a read from the terminal, and the pause after it. A program that writes faster is slowed down.
+/// The maximum size of a read from the terminal. Each read is followed by `CHUNK_PAUSE`, which throttles a program that
+/// writes too fast.
 const CHUNK_BYTES: usize = 4096;
 const CHUNK_PAUSE: Duration = Duration::from_millis(10);
 
-/// Variables that would direct a Consul client away from its simulated agent.
+/// The environment variables to remove from the program's environment. They would stop a Consul client from using its
+/// simulated agent.
 const REMOVED_VARIABLES: [&str; 3] = ["CONSUL_HTTP_SSL", "CONSUL_RPC_ADDR", "CONSUL_GRPC_ADDR"];
 
-/// Something that a process has done.
+/// An event reported by a running program.
 #[derive(Debug)]
 pub(in crate::programs) enum Activity {
     Output(Vec<String>),
-    /// The program and all its descendants are gone, and all output has been reported.
+    /// The program and all its descendants have exited, and all output has been reported.
     Exit(Exit),
 }
 
@@ -48,8 +50,8 @@ pub(in crate::programs) struct Process {
 }
 
 impl Process {
-    /// Starts a program with additional environment variables. Its activities are wrapped by `wrap` and sent to `sender`.
-    /// Must be called within a tokio runtime.
+    /// Starts a program with additional environment variables. Each of the program's events is converted with `wrap`
+    /// and sent to `sender`. Must be called within a tokio runtime.
     pub(in crate::programs) fn start<T: Send + 'static>(
         command: &[OsString],
         variables: &[(&str, OsString)],
@@ -75,7 +77,7 @@ impl Process {
         Ok(Self { guard: guard.spawn()?, socket, reader: tokio::spawn(report(master, reports, sender, wrap)) })
     }
 
-    /// Stops or continues the program and all its descendants.
+    /// Pauses or resumes the program and all its descendants.
     pub(in crate::programs) fn set_paused(&self, is_paused: bool) {
         signal_descendants(self.guard.id(), if is_paused { Signal::STOP } else { Signal::CONT });
     }
@@ -84,7 +86,7 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         self.reader.abort();
-        // Both calls fail only if the guard is gone already.
+        // Both calls fail only if the guard has already exited.
         let _ = self.socket.shutdown(Shutdown::Write);
         let _ = self.guard.wait();
     }
@@ -101,7 +103,7 @@ fn open_terminal() -> io::Result<(OwnedFd, OwnedFd)> {
     Ok((master, terminal))
 }
 
-/// Reports the output of a program until its terminal is closed, and then its exit.
+/// Forwards a program's output until its terminal is closed, and then reports its exit.
 async fn report<T>(
     master: Receiver,
     mut guard: tokio::net::UnixStream,
@@ -118,12 +120,12 @@ async fn report<T>(
     let mut report = Vec::new();
     let _ = guard.read_to_end(&mut report).await;
     let exit = serde_json::from_slice(&report)
-        .unwrap_or_else(|_| Exit::NotStarted("the process that supervises it was killed".to_owned()));
+        .unwrap_or_else(|_| Exit::NotStarted("its supervisor process was killed".to_owned()));
     let _ = sender.send(wrap(Activity::Exit(exit))).await;
 }
 
-/// Reads from a terminal. Unlike a pipe, a terminal may have more data after a short read, so only a read that would block
-/// waits for the next notification.
+/// Reads from a terminal. Unlike a pipe, a terminal may have more data after a short read. This function therefore
+/// waits for a new readiness event only after a read returns `WouldBlock`.
 async fn read(master: &Receiver, chunk: &mut [u8]) -> io::Result<usize> {
     loop {
         master.readable().await?;

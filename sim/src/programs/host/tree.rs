@@ -7,10 +7,11 @@ use std::fs;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Most passes over the process table for one signal.
+/// The maximum number of passes over the process table when sending one signal.
 const MAX_PASSES: usize = 10;
 
-/// Sends a signal to all descendants of `root`, including those that they start meanwhile. Parents get it first.
+/// Sends a signal to all descendants of `root`, including any that are started in the meantime. Parents are signalled
+/// before their children.
 pub(super) fn signal_descendants(root: u32, signal: Signal) {
     let mut signalled = BTreeSet::new();
     for _ in 0..MAX_PASSES {
@@ -40,7 +41,8 @@ fn descendants(root: u32) -> Vec<u32> {
     found.split_off(1)
 }
 
-/// Reads the parent's ID from `/proc/PID/stat`. It is the second field after the name, which may contain any bytes.
+/// Parses the parent's process ID from the content of `/proc/PID/stat`. The ID is the second field after the process
+/// name. The process name may contain any bytes.
 fn parent(stat: &[u8]) -> Option<u32> {
     let fields = stat.rsplit(|byte| *byte == b')').next()?;
     std::str::from_utf8(fields).ok()?.split_whitespace().nth(1)?.parse().ok()
@@ -49,7 +51,7 @@ fn parent(stat: &[u8]) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn name_of_a_process_cannot_forge_its_parent() {
+    fn process_name_cannot_forge_parent_id() {
         assert_eq!(super::parent(b"12 (a) S 1 \xff) S 34 12 0"), Some(34));
     }
 }

@@ -1,6 +1,7 @@
 //! The rule `abandoned-lock`: after the faults have ended, a copy must hold the lock and act.
 //!
-//! A program may print its `--acts` line regularly, or once each time it acquires the lock. The rule learns which it does.
+//! A program may print its `--acts` line periodically, or once each time it acquires the lock. The rule infers the
+//! pattern from the output.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,17 +10,19 @@ use super::facts::{Facts, Lock};
 use super::rule::{Event, Rule, RuleName, Verdict, longest_sleep};
 use crate::programs::text::{copy_name, quote, seconds, session_name};
 
-/// Number of lines after one acquisition that show that the program prints regularly, and the least time between them.
+/// The threshold for detecting periodic output. A program counts as printing periodically once it has printed this many
+/// `--acts` lines after one lock acquisition. Lines count only if they are at least `LINE_SPACING` apart.
 const REGULAR_LINES: u32 = 3;
 const LINE_SPACING: Duration = Duration::from_millis(200);
 
-/// Time after the last fault in which a line proves nothing, because the copy may not have reacted to the fault yet.
+/// The time that a copy may need to react to a fault. An `--acts` line within this time after the last fault does not
+/// prove recovery.
 const REACTION_TIME: Duration = Duration::from_secs(2);
 
-/// Time after a fault or an error in which a copy that releases its lock is assumed to do so for that reason.
+/// The time window for blaming a lock release on a fault or an error. The window starts at that fault or error.
 const TROUBLE_TIME: Duration = Duration::from_secs(10);
 
-/// The lines of a copy since it acquired a lock.
+/// The `--acts` lines that a copy has printed since it acquired a lock.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tenure {
     lines: u32,
@@ -31,14 +34,15 @@ pub(super) struct AbandonedLock {
     patience: Duration,
     tenures: Vec<Tenure>,
     is_regular: bool,
-    /// The longest time between two lines of a holder, without faults.
+    /// The longest observed gap between a holder's `--acts` lines. Only gaps without an active fault count.
     longest_gap: Duration,
-    /// The last line of a holder, and the last line of any copy.
+    /// The time of the last `--acts` line from a lock holder.
     holder_acted: Option<Duration>,
     anyone_acted: Option<Duration>,
-    /// Whether the last holder released the lock without any trouble, as a periodic job does.
+    /// Whether the last holder released the lock voluntarily, as a periodic job does.
     is_idle_by_choice: bool,
-    /// The time without faults in which a copy could have taken the lock and acted, and none did.
+    /// How long the rule has waited for a copy to acquire the lock and act. Time does not count while a fault or a lock
+    /// delay is active.
     waited: Duration,
 }
 
@@ -47,7 +51,7 @@ impl AbandonedLock {
         Self { patience, tenures: vec![Tenure::default(); copies], ..Self::default() }
     }
 
-    /// Returns whether a holder has acted since the last fault, or none is expected to.
+    /// Returns whether a holder has acted since the last fault, or no copy is expected to act.
     fn is_served(&self, facts: &Facts) -> bool {
         let has_announced = |copy: usize| self.tenures[copy].lines > 0 && facts.is_holder(copy);
         facts.last_lock.is_none()
@@ -86,7 +90,7 @@ impl AbandonedLock {
         if facts.now >= facts.delayed_until {
             self.waited += elapsed;
         }
-        // A lock whose session is no longer renewed becomes free by itself.
+        // A lock is released automatically once its session is no longer renewed.
         let stays_held = |lock: &Lock| {
             let session = &facts.sessions[&lock.session];
             session.ttl.is_none_or(|ttl| session.renewed > calm + ttl && facts.now < session.renewed + ttl)
@@ -97,7 +101,7 @@ impl AbandonedLock {
         Err(self.verdict(facts))
     }
 
-    /// Returns whether a copy still acts, although it has no lock. That is a matter for `two-leaders`.
+    /// Returns whether a copy is still acting without holding a lock. The `two-leaders` rule covers that case.
     fn acts_without_lock(&self, facts: &Facts) -> bool {
         self.anyone_acted.is_some_and(|acted| facts.now < acted + self.limit(facts) / 2)
     }
@@ -132,7 +136,7 @@ impl Rule for AbandonedLock {
             Event::Acts(copy) => self.handle_act(facts, copy),
             Event::Started(copy) => self.tenures[copy] = Tenure::default(),
             Event::Acquired(copy) => {
-                // A further lock of the same holder does not start a new tenure.
+                // Acquiring an additional lock does not start a new tenure.
                 if facts.locks.values().filter(|lock| facts.holder(lock) == Some(copy)).nth(1).is_none() {
                     self.tenures[copy] = Tenure::default();
                 }

@@ -1,7 +1,7 @@
-//! The rule `busy-loop`: a copy must pause before it repeats a request that achieved nothing.
+//! The rule `busy-loop`: if a request achieved nothing, a copy must pause before repeating it.
 //!
-//! The rule measures the time between a response and the repetition of its request, and not the rate of requests. On a
-//! busy machine that time only grows, so a program that sleeps never looks as if it did not.
+//! The rule measures the time between a response and the repeated request, rather than the request rate. A busy machine
+//! can only lengthen that time, so the rule never reports a program that sleeps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,54 +11,59 @@ use super::rule::{Event, Rule, RuleName, Verdict};
 use crate::programs::exchange::{Answer, Kind, Meaning, Request};
 use crate::programs::text::{copy_name, seconds};
 
-/// A shorter time before a repetition is not a pause.
+/// The minimum delay that counts as a pause between a response and the repeated request.
 const PAUSE: Duration = Duration::from_millis(8);
 
-/// A longer time before a repetition makes up for one repetition without a pause. Threads that poll the same URL follow each
-/// other closely by chance.
+/// The threshold for a clear pause. Each longer delay cancels out one repetition that had no pause. This avoids false
+/// reports when several threads poll the same URL and happen to follow each other closely.
 const CLEAR_PAUSE: Duration = Duration::from_millis(25);
 
-/// A longer time before a repetition ends a series.
+/// The threshold for a long pause. A longer delay ends a series of repetitions.
 const LONG_PAUSE: Duration = Duration::from_millis(250);
 
-/// A request that takes longer paces its loop, and ends a series.
+/// The threshold for a slow response. A slower response throttles the loop, and so ends a series of repetitions.
 const SLOW_RESPONSE: Duration = Duration::from_millis(100);
 
-/// Least number of repetitions without a pause in a series, and the least duration of the series.
+/// The number of repetitions that makes a series a violation. Only repetitions without a pause count, and the series
+/// must also last at least `LEAST_DURATION`.
 const REPETITIONS: u32 = 50;
 const LEAST_DURATION: Duration = Duration::from_secs(1);
 
-/// Least duration of a series of plain successful requests. A batch may read a setting before each of its items.
+/// The time limit for polling without a pause. A series of successful, non-blocking requests is a violation only if it
+/// lasts this long. The limit is high, because a batch job may read a setting before each item.
 const LEAST_POLLING: Duration = Duration::from_secs(15);
 
-/// Number of repetitions that one successful write excuses. A loop that makes progress may poll as it goes.
+/// The number of additional repetitions that are allowed for each successful write. A loop that makes progress may poll
+/// while it works.
 const REPETITIONS_PER_WRITE: u32 = 10;
 
-/// Most different requests that are tracked for a copy.
+/// The maximum number of distinct requests that are tracked for each copy.
 const MAX_SERIES: usize = 256;
 
-/// Repetitions of one request that all had the same result.
+/// A series of identical requests that all had the same result.
 #[derive(Clone, Debug)]
 struct Series {
     began: Duration,
-    /// The last response: its time, digest and description, and the copy's `waited` at that time.
+    /// The time of the last response. `digest` and `text` describe that response. `waited` is the copy's total waiting
+    /// time at that moment.
     answered: Duration,
     digest: u64,
     text: String,
     waited: Duration,
-    /// Whether no repetition has arrived since the last response.
+    /// Whether the series is waiting for the request to be repeated after the last response.
     is_waiting: bool,
     unpaused: u32,
-    /// The duration from which the series is a violation.
+    /// The time limit of the series. A series that lasts longer counts as a violation.
     limit: Duration,
 }
 
 #[derive(Clone, Debug, Default)]
 struct State {
     series: BTreeMap<u64, Series>,
-    /// The total time that the process has waited for quick responses. Waiting for another request is not a pause.
+    /// The total time that the process has spent waiting for fast responses. Waiting for another request does not count
+    /// as a pause.
     waited: Duration,
-    /// The number of open requests other than watches, and the end of the last one.
+    /// The number of open requests, excluding watches. `last_answer` records when one of these requests last ended.
     open: usize,
     last_answer: Duration,
 }

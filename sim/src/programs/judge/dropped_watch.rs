@@ -1,5 +1,5 @@
-//! Notes a watch that ends at an error while its program goes on. This is not a rule, because the program may no longer
-//! need the watch.
+//! Adds a note to the report if a running program does not restart a failed watch. This is not a violation, because the
+//! program may no longer need the watch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,14 +8,15 @@ use super::facts::Facts;
 use super::rule::{Event, Rule, Verdict};
 use crate::programs::exchange::{Kind, Meaning};
 
-/// Time without a repetition after which a failed watch earns a note.
+/// The timeout for retrying a failed watch. A note is added when the timeout expires.
 const SILENCE: Duration = Duration::from_secs(25);
 
-/// Most failed watches that are tracked, and most notes of a run to which this adds another.
+/// The maximum number of failed watches that are tracked.
 const MAX_WATCHES: usize = 100;
 const MAX_NOTES: usize = 5;
 
-/// The failed watches by copy and resource, with the time of the failure on the `awake` clock and the path.
+/// The failed watches, keyed by copy and resource. Each value holds the time of the failure and the request path. The
+/// time is on the process's `awake` clock.
 #[derive(Debug, Default)]
 pub(super) struct DroppedWatch(BTreeMap<(usize, u64), (Duration, String)>);
 
@@ -32,7 +33,7 @@ impl Rule for DroppedWatch {
                 }
             }
             Event::Request(request) => drop(self.0.remove(&(request.copy, request.resource))),
-            // A copy whose role has changed needs other watches.
+            // A copy whose role has changed may need different watches.
             Event::Started(copy) | Event::Acquired(copy) | Event::SessionLost(copy) | Event::Released { copy, .. } => {
                 self.0.retain(|(owner, _), _| *owner != copy);
             }
@@ -41,7 +42,10 @@ impl Rule for DroppedWatch {
                     self.0.extract_if(.., |(copy, _), (failed, _)| facts.copies[*copy].awake > *failed + SILENCE)
                 {
                     if notes.len() < MAX_NOTES {
-                        notes.insert(format!("After an error, a copy did not repeat its watch {path}. Check that the watch was meant to end."));
+                        notes.insert(format!(
+                            "A copy of the program did not restart its watch {path} after an error. Check that the \
+                             watch was meant to end."
+                        ));
                     }
                 }
             }

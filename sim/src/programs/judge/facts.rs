@@ -1,4 +1,4 @@
-//! What is known about the copies, their sessions and their locks. The rules and the injector read these facts.
+//! The known state of the copies, their sessions and their locks. The rules and the fault injector read these facts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,15 +16,16 @@ pub(in crate::programs) struct Facts {
     pub(in crate::programs) sessions: BTreeMap<SessionId, Session>,
     /// The locks that are held.
     pub(in crate::programs) locks: BTreeMap<Bytes, Lock>,
-    /// The key of the lock that was acquired last.
+    /// The key of the most recently acquired lock.
     pub(in crate::programs) last_lock: Option<Bytes>,
-    /// The end of the latest lock delay.
+    /// The time at which the latest lock delay ends.
     pub(in crate::programs) delayed_until: Duration,
     /// The kinds of request that any copy has sent.
     pub(in crate::programs) kinds: BTreeSet<Kind>,
-    /// Number of faults that have fired.
+    /// The number of faults that have fired.
     pub(in crate::programs) faults: usize,
-    /// The start of the current period in which no fault is active and every running copy has called its agent.
+    /// The start of the current calm period. In a calm period, no fault is active and every running copy has called its
+    /// agent.
     pub(in crate::programs) calm_since: Option<Duration>,
     /// Whether any line has matched `--acts`.
     pub(in crate::programs) has_acted: bool,
@@ -33,26 +34,27 @@ pub(in crate::programs) struct Facts {
 /// The latest process of a copy.
 #[derive(Clone, Debug, Default)]
 pub(in crate::programs) struct Process {
-    /// Number of times that the copy has been started.
+    /// The number of times that the copy has been started.
     pub(in crate::programs) starts: u32,
     pub(in crate::programs) is_running: bool,
     pub(in crate::programs) is_paused: bool,
-    /// Whether a fault keeps the process from reaching the servers for a long time.
+    /// Whether a fault prevents the process from reaching the servers for an extended time.
     pub(in crate::programs) is_cut_off: bool,
-    /// The time for which the process has run, without pauses. The time that it has to react is measured on this clock.
+    /// How long the process has run, excluding pauses. Deadlines for the process to react are measured on this clock.
     pub(in crate::programs) awake: Duration,
-    /// The time of its first request, on the `awake` clock.
+    /// The time of the process's first request, on the `awake` clock.
     pub(in crate::programs) first_request: Option<Duration>,
-    /// The last time at which a fault affected it or one of its requests failed, on the `awake` clock.
+    /// The last time at which a fault affected the process or one of its requests failed. Measured on the `awake`
+    /// clock.
     pub(in crate::programs) troubled_at: Option<Duration>,
-    /// The time of its last line that matched `--acts`, on the `awake` clock.
+    /// The last time at which the process printed a line that matches `--acts`. Measured on the `awake` clock.
     pub(in crate::programs) acted_at: Option<Duration>,
-    /// The last time at which it was paused or cut off, on the `awake` clock.
+    /// The last time at which the process was paused or cut off, on the `awake` clock.
     pub(in crate::programs) separated_at: Option<Duration>,
 }
 
 impl Process {
-    /// Returns whether a moment on the `awake` clock is at most `limit` ago.
+    /// Returns whether `moment` was at most `limit` ago. `moment` is a time on the `awake` clock.
     pub(in crate::programs) fn is_recent(&self, moment: Option<Duration>, limit: Duration) -> bool {
         moment.is_some_and(|moment| self.awake <= moment + limit)
     }
@@ -60,22 +62,23 @@ impl Process {
 
 #[derive(Clone, Debug)]
 pub(in crate::programs) struct Session {
-    /// The copy that used the session last, and the number of its process.
+    /// The copy that last used the session. `process` identifies the copy's process by its start count.
     pub(in crate::programs) copy: usize,
     pub(in crate::programs) process: u32,
     pub(in crate::programs) ttl: Option<Duration>,
     pub(in crate::programs) lock_delay: Duration,
-    /// The time of the last renewal, on the run's clock and on the process's `awake` clock.
+    /// The time of the last renewal on the run's clock. `renewed_awake` is the same time on the process's `awake`
+    /// clock.
     pub(in crate::programs) renewed: Duration,
     pub(in crate::programs) renewed_awake: Duration,
-    /// The reason for which the session is being destroyed.
+    /// Why the session is being destroyed, if it is.
     pub(in crate::programs) ending: Option<Ending>,
 }
 
-/// The reason for the end of a session.
+/// The reason why a session ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::programs) enum Ending {
-    /// Its own process destroyed it.
+    /// The process that owned the session destroyed it.
     Closed,
     Expired,
     Invalidated,
@@ -90,18 +93,18 @@ pub(in crate::programs) struct Lock {
 }
 
 impl Facts {
-    /// Returns whether the process that used a session last is still running.
+    /// Returns whether the process that last used the session is still running.
     pub(in crate::programs) fn is_in_use(&self, session: &Session) -> bool {
         let process = &self.copies[session.copy];
         process.is_running && process.starts == session.process
     }
 
-    /// Returns the copy that holds a lock, unless its process has ended.
+    /// Returns the copy that holds a lock, or `None` if the holding process has exited.
     pub(in crate::programs) fn holder(&self, lock: &Lock) -> Option<usize> {
         self.sessions.get(&lock.session).filter(|session| self.is_in_use(session)).map(|session| session.copy)
     }
 
-    /// Returns a lock that the running process of a copy holds.
+    /// Returns a lock that is held by a copy's running process.
     pub(in crate::programs) fn lock_of(&self, copy: usize) -> Option<(&Bytes, &Lock)> {
         self.locks.iter().find(|(_, lock)| self.holder(lock) == Some(copy))
     }

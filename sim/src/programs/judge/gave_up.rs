@@ -1,4 +1,4 @@
-//! The rule `gave-up`: a copy must neither fail nor stop calling after a transient error.
+//! The rule `gave-up`: after a transient error, a copy must keep sending requests and must not exit with a failure.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,29 +9,33 @@ use crate::programs::exchange::{Answer, Kind, Meaning, Request};
 use crate::programs::host::guard::Exit;
 use crate::programs::text::{copy_name, seconds};
 
-/// Time after an error or a fault in which an exit is attributed to it.
+/// The time window for blaming a process's exit on an error or a fault. The window starts at that error or fault.
 const CAUSE_TIME: Duration = Duration::from_secs(15);
 
-/// Time for which errors must last before a holder may assume that its lock is lost, and exit.
+/// The threshold for persistent errors. Once errors have lasted this long, a holder may assume that it has lost its
+/// lock, and may exit.
 const LASTING_ERRORS: Duration = Duration::from_secs(2);
 
-/// Time after its first request in which a restarted process may refuse to start because the cluster is unavailable.
+/// The startup period of a restarted process, measured from its first request. The process may exit during this period
+/// if the cluster is unavailable.
 const STARTUP_TIME: Duration = Duration::from_secs(1);
 
 /// The state of one process. All times are on its `awake` clock.
 #[derive(Clone, Debug, Default)]
 struct State {
     open_requests: usize,
-    /// The end of the last request.
+    /// The time at which the last request ended.
     quiet_since: Duration,
-    /// The longest time for which the process had no open request.
+    /// The longest period in which the process had no open request.
     longest_pause: Duration,
     has_succeeded: bool,
-    /// The start of the latest series of transient errors, and the time and description of its last error.
+    /// The latest series of transient errors. Holds the time of the first error, the time of the last error, and a
+    /// description of the last error.
     errors: Option<(Duration, Duration, String)>,
-    /// Whether the process has sent no request since its last transient error.
+    /// Whether the process has yet to send a request after its last transient error.
     owes_retry: bool,
-    /// Whether it has lost a lock or session, and has not created a session or acquired a lock since.
+    /// Whether the process has lost a lock or session. The flag is cleared when the process creates a session or
+    /// acquires a lock.
     has_lost: bool,
     lost_at: Option<Duration>,
     released_at: Option<Duration>,
@@ -48,15 +52,18 @@ impl State {
         let awake = facts.copies[request.copy].awake;
         (self.open_requests, self.quiet_since) = (self.open_requests.saturating_sub(1), awake);
         match answer.meaning {
-            // Without a fault, a status 500 is Consul's way to reject an invalid request.
+            // Before the first fault, status 500 means that the request was invalid. Consul rejects invalid requests
+            // with that status.
             Meaning::Transient if facts.faults > 0 => {
                 let earlier = self.errors.take().filter(|(_, last, _)| awake < *last + CAUSE_TIME);
-                // A blocking query is supposed to take long. Any other request has been failing since it began.
+                // A blocking query is expected to take a long time. Any other request counts as failing from the moment
+                // it began.
                 let began = if request.kind == Kind::Watch { awake } else { awake.saturating_sub(took) };
                 let error = format!("{} failed ({})", request.line, answer.text);
                 self.errors = Some((earlier.map_or(began, |(first, ..)| first), awake, error));
-                // A failed release needs no retry: the session's end also releases the lock. An open request may be
-                // the retry, because a new connection can be noticed before the end of the old one.
+                // A failed release needs no retry, because ending the session also releases the lock. A request that is
+                // already open may be the retry, because the proxy can see a new connection before the old connection
+                // closes.
                 self.owes_retry = request.kind != Kind::Release && self.open_requests == 0;
             }
             Meaning::Applied | Meaning::Data(_) | Meaning::Refused => {
@@ -113,7 +120,7 @@ impl GaveUp {
     fn check_silence(&self, facts: &Facts, copy: usize) -> Result<(), Verdict> {
         let state = &self.copies[copy];
         let silence = facts.copies[copy].awake - state.quiet_since;
-        // An exponential backoff may be several times as long as the previous one.
+        // With exponential backoff, a pause may be several times as long as the previous one.
         let is_too_long = state.is_silent() && silence > longest_sleep(self.patience).max(state.longest_pause * 5);
         let Some((.., error)) = state.errors.as_ref().filter(|_| is_too_long) else { return Ok(()) };
         let text = format!("{} sent no request for {} after {error}", copy_name(copy), seconds(silence));

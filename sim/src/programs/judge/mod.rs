@@ -1,7 +1,7 @@
-//! Judges a program by its requests, its output and its exits.
+//! Checks a program's requests, output and exits against the rules.
 //!
-//! The [`Judge`] keeps the [facts](Facts) and the timeline up to date, and passes each event to the rules. A false alarm is
-//! worse than a miss, so every rule stays silent when a correct program could have behaved in the same way.
+//! The [`Judge`] keeps the [facts](Facts) and the timeline up to date, and passes each event to the rules. A false
+//! positive is worse than a missed bug, so no rule reports behavior that a correct program could also show.
 
 mod abandoned_lock;
 mod busy_loop;
@@ -31,16 +31,17 @@ use facts::{Lock, Process, Session};
 use rule::{Event, Rule};
 pub(super) use rule::{RuleName, Verdict, Writer};
 
-/// Least time without faults before the next fault, or before the end of a run.
+/// The minimum fault-free period. This much time must pass before the next fault starts or the run ends.
 const MIN_CALM: Duration = Duration::from_secs(3);
 
-/// Time without faults, in addition to twice the patience, after which a run goes on although a rule has no verdict.
+/// The timeout for the rules to reach a verdict, counted in fault-free time. Twice the `--patience` setting is added to
+/// this timeout.
 const MAX_CALM: Duration = Duration::from_secs(90);
 
-/// Most lines that are recorded from the end of one chunk of output.
+/// The maximum number of lines to record from one chunk of output. The last lines are kept.
 const LINES_PER_CHUNK: usize = 40;
 
-/// What the user has asked to check.
+/// The checks that the user has requested.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Settings {
     pub(super) acts: Option<Regex>,
@@ -58,9 +59,9 @@ pub(super) struct Judge {
     pub(super) facts: Facts,
     pub(super) timeline: Timeline,
     pub(super) notes: BTreeSet<String>,
-    /// The first verdict.
+    /// The first verdict that was reached in this run.
     pub(super) verdict: Option<Verdict>,
-    /// Whether a key of `--fenced` or `--never-decreases` was written.
+    /// Whether a watched key was written. A key is watched if `--fenced` or `--never-decreases` covers it.
     pub(super) has_watched_write: bool,
     settings: Settings,
     rules: Vec<Box<dyn Rule>>,
@@ -103,7 +104,7 @@ impl Judge {
         }
     }
 
-    /// Adds an entry to the timeline, unless the run has a verdict.
+    /// Adds an entry to the timeline, unless the run already has a verdict.
     pub(super) fn record(&mut self, copy: Option<usize>, topic: Topic, key: Option<&Bytes>, text: &str) {
         if self.verdict.is_none() {
             self.timeline.add(self.facts.now, copy, topic, key, text);
@@ -122,7 +123,7 @@ impl Judge {
             }
             if process.first_request.is_none() && process.awake > self.settings.patience {
                 let why = format!(
-                    "{} did not call its agent within {} (see --patience)",
+                    "{} sent no request to its agent within {} (see --patience)",
                     copy_name(copy),
                     seconds(self.settings.patience)
                 );
@@ -134,12 +135,11 @@ impl Judge {
         self.observe(Event::Tick(elapsed));
     }
 
-    /// Returns whether the program has recovered from the faults so far, or has had all the time that it gets.
+    /// Returns whether the program has recovered from all faults so far, or has run out of time to recover.
     pub(super) fn is_settled(&mut self) -> bool {
         let Some(calm) = self.facts.calm_since.map(|since| self.facts.now - since) else { return false };
         if calm > MAX_CALM + self.settings.patience * 2 {
-            let note =
-                "The program had not recovered from a fault when the time for that ran out. A long TTL can cause this.";
+            let note = "The program did not recover from a fault within the time allowed. A long TTL can cause this.";
             self.notes.insert(note.to_owned());
             return true;
         }
@@ -165,14 +165,14 @@ impl Judge {
         self.observe(Event::Started(copy));
     }
 
-    /// Records that a copy has exited by itself.
+    /// Records that a copy has exited without being killed by a fault.
     pub(super) fn handle_exit(&mut self, copy: usize, exit: &Exit) {
         self.record(Some(copy), Topic::Process, None, &exit.to_string());
         let (process, name) = (&self.facts.copies[copy], copy_name(copy));
         let why = match exit {
             Exit::NotStarted(_) => Some(format!("{name} {exit}")),
             _ if process.starts == 1 && process.first_request.is_none() => {
-                Some(format!("{name} {exit} without calling its agent"))
+                Some(format!("{name} {exit} without sending a request to its agent"))
             }
             _ => None,
         };
@@ -225,7 +225,7 @@ impl Judge {
             process.troubled_at = Some(process.awake);
         }
         if let Some(session) = request.session.and_then(|id| self.facts.sessions.get_mut(&id)) {
-            // The session still exists after the failed request to destroy it, so it will end in another way.
+            // The request to destroy the session failed, so the session will end in some other way.
             session.ending.take_if(|ending| *ending == Ending::Closed && request.destroys_session && is_failure);
         }
         let topic = if is_failure || remark.is_some() { Topic::Trouble } else { Topic::Request };
@@ -239,7 +239,8 @@ impl Judge {
         self.observe(Event::Answer(request, answer, took));
     }
 
-    /// Records that the cluster has created or renewed a session for a copy, whether or not the copy learns of it.
+    /// Records that the cluster has created or renewed a session for a copy. The event counts even if the copy never
+    /// receives the response.
     pub(super) fn handle_session(&mut self, copy: usize, id: SessionId, ttl: Option<Duration>, lock_delay: Duration) {
         let (process, renewed) = (&self.facts.copies[copy], self.facts.now);
         let ending = self.facts.sessions.get(&id).and_then(|session| session.ending);
@@ -248,7 +249,8 @@ impl Judge {
         self.facts.sessions.insert(id, session);
     }
 
-    /// Forgets the sessions that no longer exist. The changes of their keys must have been handled.
+    /// Removes the sessions that no longer exist. If these sessions held locks, the caller must first report the
+    /// changes to the locked keys.
     pub(super) fn retain_sessions(&mut self, exists: impl Fn(SessionId) -> bool) {
         let ended: Vec<_> = self.facts.sessions.extract_if(.., |id, _| !exists(*id)).collect();
         for (id, session) in ended {
@@ -259,7 +261,7 @@ impl Judge {
         }
     }
 
-    /// Says how a session has ended, or returns `None` if its process has destroyed it.
+    /// Describes how a session was lost. Returns `None` if the session was destroyed by the process that owned it.
     fn describe_loss(&self, session: &Session) -> Option<&'static str> {
         let is_overdue = session.ttl.is_some_and(|ttl| self.facts.now > session.renewed + ttl);
         match session.ending {
@@ -271,7 +273,7 @@ impl Judge {
         }
     }
 
-    /// Handles a committed change of a key. `writers` are the requests that may have caused it.
+    /// Handles a committed change to a key. `writers` are the requests that may have caused it.
     pub(super) fn handle_change(
         &mut self,
         key: &Bytes,

@@ -1,4 +1,4 @@
-//! The interface of the rules, and their verdicts.
+//! The `Rule` trait, and the events and verdicts that rules use.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -11,22 +11,22 @@ use super::facts::Facts;
 use crate::programs::exchange::{Answer, Request};
 use crate::programs::host::guard::Exit;
 
-/// Something that a rule may react to. The facts already include the event, except that an exiting process still counts
-/// as running.
+/// An event that rules can observe. The facts already reflect the event, except that an exiting process still counts as
+/// running.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Event<'a> {
-    /// This much time has passed.
+    /// The given amount of time has passed.
     Tick(Duration),
     Started(usize),
-    /// A copy has exited by itself.
+    /// A copy has exited without being killed by a fault.
     Exited(usize, &'a Exit),
     Request(&'a Request),
-    /// A request has ended after this much time.
+    /// A request has completed, after the given duration.
     Answer(&'a Request, &'a Answer, Duration),
     /// A copy has printed a line that matches `--acts`.
     Acts(usize),
     Acquired(usize),
-    /// A running copy no longer holds a lock. `is_lost` is false if the copy gave it up.
+    /// A running copy no longer holds a lock. `is_lost` is false if the copy released the lock itself.
     Released {
         copy: usize,
         key: &'a Bytes,
@@ -37,7 +37,7 @@ pub(super) enum Event<'a> {
     Freed,
     /// A session of a running copy has ended, and the copy did not destroy it.
     SessionLost(usize),
-    /// A key has a new value, or was deleted. `writer` is `None` unless exactly one copy can have caused the change.
+    /// A key was written or deleted. `writer` is set only if exactly one copy could have caused the change.
     Changed {
         key: &'a Bytes,
         value: Option<&'a Bytes>,
@@ -56,7 +56,7 @@ pub(super) trait Rule: fmt::Debug {
     /// Handles an event, and may add notes for the user.
     fn observe(&mut self, facts: &Facts, event: Event<'_>, notes: &mut BTreeSet<String>) -> Result<(), Verdict>;
 
-    /// Returns false while the rule needs more time without faults to reach a verdict.
+    /// Returns false while the rule needs more fault-free time to reach a verdict.
     fn is_settled(&self, _facts: &Facts) -> bool {
         true
     }
@@ -77,7 +77,7 @@ pub(in crate::programs) enum Verdict {
 pub(in crate::programs) struct Violation {
     pub(in crate::programs) rule: RuleName,
     pub(in crate::programs) text: String,
-    /// The copy and the key whose events belong in the story.
+    /// The copy that the failure report focuses on. The report also focuses on `key`.
     pub(in crate::programs) copy: Option<usize>,
     pub(in crate::programs) key: Option<Bytes>,
 }
@@ -96,7 +96,7 @@ pub(in crate::programs) enum RuleName {
 }
 
 impl RuleName {
-    /// Returns the verdict that this rule was violated.
+    /// Returns a verdict that reports a violation of this rule.
     pub(in crate::programs) fn violated(self, copy: Option<usize>, key: Option<&Bytes>, text: String) -> Verdict {
         Verdict::Violated(Violation { rule: self, text, copy, key: key.cloned() })
     }
@@ -143,13 +143,16 @@ impl RuleName {
                 "Retry with a backoff after status 5xx or 429, a closed connection or a timeout. If your backoff is longer \
                  than a minute, raise --patience. If a supervisor restarts your program, pass --skip gave-up."
             }
-            Self::Crashed => "Look for the cause in the last output of the copy.",
-            Self::Check => "Look for the cause in the output of the check and in the writes before it.",
+            Self::Crashed => "Look for the cause in the last output of the copy that crashed.",
+            Self::Check => {
+                "Look for the cause in the output of the --check command and in the writes that preceded it."
+            }
         }
     }
 }
 
-/// Returns how long a program may sleep between two attempts. With the default patience, this allows for a minute.
+/// Returns how long a program may sleep between two attempts. With the default `--patience`, this is a little over a
+/// minute.
 pub(super) fn longest_sleep(patience: Duration) -> Duration {
     patience * 2 + patience / 6
 }

@@ -1,4 +1,4 @@
-//! The rule `stuck-watch`: a watch must drop its index when the cluster's index has gone back below it.
+//! The rule `stuck-watch`: a watch must reset its index if the cluster returns a lower index.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,23 +8,24 @@ use super::rule::{Event, Rule, RuleName, Verdict};
 use crate::programs::exchange::{INDEX_JUMP, Kind};
 use crate::programs::text::copy_name;
 
-/// Number of responses with a lower index after which a watch must have reacted.
+/// The number of responses with a lower index that a watch may receive before it must reset its index.
 const WARNINGS: u32 = 4;
 
-/// Longest time that the rule waits for the next query of a watch.
+/// The maximum time that the rule waits for a watch's next query.
 const QUERY_WAIT: Duration = Duration::from_secs(15);
 
-/// A watch that has received the raised index of the fault `index-backwards`.
+/// A watch that has received a raised index from the `index-backwards` fault.
 #[derive(Debug)]
 struct Watch {
     raised: u64,
-    /// The number of lower indexes that it has received since, and the last of them.
+    /// The number of responses with a lower index since the watch received the raised index. `lower` is the index in
+    /// the last of these responses.
     warnings: u32,
     lower: u64,
     last_answer: Duration,
 }
 
-/// The watches by copy and resource.
+/// The state of the `stuck-watch` rule: the affected watches, keyed by copy and resource.
 #[derive(Debug, Default)]
 pub(super) struct StuckWatch(BTreeMap<(usize, u64), Watch>);
 

@@ -1,4 +1,4 @@
-//! Tests of the boundaries of the rules, in virtual time: each faulty behavior is next to the closest correct one.
+//! Tests the boundaries of the rules in virtual time, by comparing each faulty behavior with the closest correct one.
 
 use std::time::Duration;
 
@@ -59,7 +59,7 @@ impl Scene {
         self.0.handle_change(&LOCK, None, Some(session(copy)), &[Writer { copy, is_conditional: true }]);
     }
 
-    /// Ends the session of copy 0, and gives the lock to copy 1.
+    /// Invalidates the session of copy 0, and gives the lock to copy 1.
     fn take_over(&mut self) {
         self.0.facts.sessions.get_mut(&session(0)).unwrap().ending = Some(Ending::Invalidated);
         self.0.handle_change(&LOCK, None, None, &[]);
@@ -67,7 +67,7 @@ impl Scene {
         self.acquire(1);
     }
 
-    /// Lets copies print a line each second.
+    /// Makes the given copies print an `--acts` line every second.
     fn act(&mut self, copies: &[usize], seconds: u64) {
         for _ in 0..seconds {
             self.pass(1_000);
@@ -88,7 +88,7 @@ impl Scene {
 }
 
 #[test]
-fn former_holder_may_act_for_its_ttl_and_the_grace_period_however_long_it_was_paused() {
+fn former_holder_may_act_for_ttl_plus_grace_period_excluding_pauses() {
     let mut scene = Scene::new(TTL);
     scene.0.facts.copies[0].is_paused = true;
     scene.take_over();
@@ -101,7 +101,7 @@ fn former_holder_may_act_for_its_ttl_and_the_grace_period_however_long_it_was_pa
 }
 
 #[test]
-fn former_holder_that_was_told_has_only_the_grace_period() {
+fn notified_former_holder_gets_only_the_grace_period() {
     let mut scene = Scene::new(TTL);
     scene.take_over();
     scene.call(&request(0, Kind::Renew), Meaning::NoSession);
@@ -112,7 +112,7 @@ fn former_holder_that_was_told_has_only_the_grace_period() {
 }
 
 #[test]
-fn late_lines_that_are_read_together_are_no_violation() {
+fn late_lines_read_together_are_not_a_violation() {
     let mut scene = Scene::new(TTL);
     scene.take_over();
     scene.act(&[1], 60);
@@ -121,7 +121,7 @@ fn late_lines_that_are_read_together_are_no_violation() {
 }
 
 #[test]
-fn holder_without_a_ttl_cannot_know_while_it_is_cut_off() {
+fn holder_without_ttl_has_no_deadline_while_cut_off() {
     let mut scene = Scene::new(None);
     scene.0.facts.copies[0].is_cut_off = true;
     scene.take_over();
@@ -133,7 +133,7 @@ fn holder_without_a_ttl_cannot_know_while_it_is_cut_off() {
 }
 
 #[test]
-fn only_an_unconditional_write_over_the_new_holders_is_unfenced() {
+fn write_is_unfenced_only_if_unconditional_and_after_new_holders_write() {
     for (has_successor_written, is_conditional, broken) in
         [(true, false, Some(RuleName::UnfencedWrite)), (true, true, None), (false, false, None)]
     {
@@ -149,7 +149,7 @@ fn only_an_unconditional_write_over_the_new_holders_is_unfenced() {
 }
 
 #[test]
-fn holder_must_go_on_printing_only_if_it_printed_regularly() {
+fn holder_must_keep_printing_only_if_it_printed_periodically() {
     for (lines, broken) in [(1, None), (3, Some(RuleName::AbandonedLock))] {
         let mut scene = Scene::new(None);
         scene.act(&[0], lines);
@@ -174,7 +174,7 @@ fn lock_is_not_abandoned_while_its_session_is_about_to_expire() {
 }
 
 #[test]
-fn exit_after_an_error_is_fine_with_status_zero_or_after_a_loss() {
+fn exit_after_error_is_allowed_with_status_zero_or_after_lock_loss() {
     for (status, has_lost, broken) in [(1, false, Some(RuleName::GaveUp)), (0, false, None), (1, true, None)] {
         let mut scene = Scene::new(TTL);
         scene.call(&request(0, Kind::Renew), Meaning::Transient);
@@ -226,7 +226,7 @@ fn short_burst_is_busy_only_if_its_requests_fail() {
 }
 
 #[test]
-fn watch_that_ends_at_an_error_earns_a_note() {
+fn watch_dropped_after_error_produces_a_note() {
     for (is_repeated, notes) in [(true, 0), (false, 1)] {
         let mut scene = Scene::new(TTL);
         scene.call(&request(1, Kind::Watch), Meaning::Transient);
@@ -253,7 +253,7 @@ fn threads_that_sleep_between_their_requests_are_not_busy() {
 }
 
 #[test]
-fn standby_may_try_once_a_minute() {
+fn standby_may_retry_once_a_minute() {
     let mut scene = Scene::new(TTL);
     scene.0.handle_change(&LOCK, None, None, &[]);
     scene.act(&[], 61);
@@ -263,7 +263,7 @@ fn standby_may_try_once_a_minute() {
 }
 
 #[test]
-fn watch_is_stuck_only_if_it_keeps_an_index_that_it_was_given() {
+fn watch_is_stuck_only_if_it_keeps_a_raised_index() {
     for (was_given, next_index, broken) in
         [(true, INDEX_JUMP, Some(RuleName::StuckWatch)), (true, 7, None), (false, INDEX_JUMP, None)]
     {

@@ -1,4 +1,4 @@
-//! The rule `two-leaders`: a copy must stop acting soon after it could have known that another copy holds the lock.
+//! The rule `two-leaders`: a copy must stop acting soon after it could have learned that another copy holds the lock.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,44 +11,46 @@ use super::rule::{Event, Rule, RuleName, Verdict};
 use crate::programs::exchange::{Answer, Kind, Meaning, Request};
 use crate::programs::text::{copy_name, quote, seconds};
 
-/// Time that a copy has to stop acting.
+/// The grace period for a copy to stop acting. The period starts when the copy could have learned that it has lost the
+/// lock.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// Least time between two late lines. A single late line may have been read late, but two lines this far apart show that
-/// the copy was running.
+/// The minimum gap between two late `--acts` lines for them to prove a violation. A line is late if it arrives after
+/// the grace period. One late line may just have been read with a delay, but two show that the copy was still acting.
 const PERSISTENCE: Duration = Duration::from_secs(1);
 
-/// Time after which a copy should have noticed the loss of a session without a TTL, if it can reach the servers.
+/// The time limit for a copy to notice that it has lost a session. The limit applies to sessions without a TTL, and
+/// only if the copy can reach the servers.
 const UNTIMED_SESSION: Duration = Duration::from_secs(15);
 
-/// Time for which a copy that has acted without a lock remains suspect.
+/// How long the rule keeps watching a copy that has acted without a lock.
 const SUSPECT_TIME: Duration = Duration::from_secs(4);
 
-/// Longest delay between printing a line and reading it that does not earn a note.
+/// The maximum tolerated delay in reading a line that a copy has printed. A longer delay adds a note to the report.
 const OUTPUT_DELAY: Duration = Duration::from_millis(500);
 
-/// Most keys that are remembered for a copy.
+/// The maximum number of keys that are tracked for each copy.
 const MAX_KEYS: usize = 1_000;
 
-const FENCING_NOTE: &str = "A copy acted for a few seconds after another copy had acquired the lock. A pause can always cause \
-    that, so protect the program's writes with ?cas= or a fencing token.";
+const FENCING_NOTE: &str = "A copy of the program kept acting as the lock holder for a few seconds after another copy had acquired the lock. \
+     A process pause can always cause such an overlap, so protect the program's writes with ?cas= or a fencing token.";
 
 /// The state of one process. All times are on its `awake` clock.
 #[derive(Clone, Debug, Default)]
 struct State {
     /// The keys that the process has read or tried to acquire.
     keys: BTreeSet<Bytes>,
-    /// The lock that it held last, with the session.
+    /// The key and session of the last lock that the process held.
     former: Option<(Bytes, SessionId)>,
-    /// The time from which it could have known that it does not hold the lock, and the reason.
+    /// When the process could first have learned that it does not hold the lock. The string describes the evidence.
     knows: Option<(Duration, &'static str)>,
-    /// Whether that lock was lost rather than released.
+    /// Whether the `former` lock was lost rather than released.
     was_lost: bool,
     /// Whether `knows` is only an estimate, because the lost session had no TTL.
     is_untimed: bool,
-    /// The first line after the grace period.
+    /// The time of the first `--acts` line after the grace period.
     first_late: Option<Duration>,
-    /// The last line while another copy held the lock.
+    /// The last time at which the process printed an `--acts` line while another copy held the lock.
     last_overlap: Option<Duration>,
 }
 
@@ -62,13 +64,14 @@ impl TwoLeaders {
 }
 
 impl State {
-    /// Returns a lock that the process competes for and another running copy holds, with that copy.
+    /// Finds a lock that this process wants and another running copy holds. Returns the lock and its holder.
     fn rival<'f>(&self, facts: &'f Facts) -> Option<(&'f Bytes, &'f Lock, usize)> {
         let mut locks = facts.locks.iter().filter(|(key, _)| self.keys.contains(*key));
         locks.find_map(|(key, lock)| Some((key, lock, facts.holder(lock)?)))
     }
 
-    /// Returns the reason why a response shows that the process does not hold the lock, if it does show that.
+    /// Checks whether a response shows that the process does not hold the lock. If so, returns a description of the
+    /// evidence.
     fn evidence(&self, request: &Request, answer: &Answer) -> Option<&'static str> {
         let (key, session) = self.former.as_ref().map(|(key, session)| (key, *session)).unzip();
         let is_about_lock = key.is_some() && request.key.as_ref() == key;
@@ -79,7 +82,9 @@ impl State {
             Meaning::Refused if request.kind == Kind::Acquire && (is_about_lock || key.is_none()) => {
                 Some("its attempt to acquire the lock was refused")
             }
-            Meaning::Data(shown) if is_about_lock && shown != session => Some("it read that it does not hold the lock"),
+            Meaning::Data(shown) if is_about_lock && shown != session => {
+                Some("a read showed that it does not hold the lock")
+            }
             _ => None,
         }
     }
@@ -91,11 +96,11 @@ impl State {
         if self.was_lost && facts.now > lock.since + OUTPUT_DELAY {
             notes.insert(FENCING_NOTE.to_owned());
         }
-        let Some((knew, why)) = self.knows.filter(|(knew, _)| awake > *knew + GRACE) else { return Ok(()) };
+        let Some((known_at, why)) = self.knows.filter(|(known_at, _)| awake > *known_at + GRACE) else { return Ok(()) };
         if awake < *self.first_late.get_or_insert(awake) + PERSISTENCE {
             return Ok(());
         }
-        let (name, rival, shown, late) = (copy_name(copy), copy_name(rival), quote(key), seconds(awake - knew));
+        let (name, rival, shown, late) = (copy_name(copy), copy_name(rival), quote(key), seconds(awake - known_at));
         let text = format!("{name} was still acting {late} after {why}, while {rival} held the lock {shown}");
         Err(RuleName::TwoLeaders.violated(Some(copy), Some(key), text))
     }
@@ -123,11 +128,12 @@ impl Rule for TwoLeaders {
                     Some(ttl) => {
                         (awake.max(session.renewed_awake + ttl), "its session's TTL ran out without a renewal")
                     }
-                    None => (awake + UNTIMED_SESSION, "it had had 15 s to notice that it had lost the lock"),
+                    None => (awake + UNTIMED_SESSION, "its 15 s grace period for noticing the lost lock had ended"),
                 });
             }
             Event::Tick(_) => {
-                // Without a TTL, a process that is cut off has no deadline by which it must assume the loss.
+                // If the session has no TTL, a cut-off process has no deadline by which it must assume that the lock is
+                // lost.
                 for (state, process) in self.0.iter_mut().zip(&facts.copies).filter(|(_, process)| process.is_cut_off) {
                     if let Some((at, _)) = state.knows.as_mut().filter(|_| state.is_untimed) {
                         *at = process.awake + UNTIMED_SESSION;

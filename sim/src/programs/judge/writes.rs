@@ -1,4 +1,4 @@
-//! The rules `unfenced-write` and `never-decreases`, which judge the committed changes of the keys that the user names.
+//! The rules `unfenced-write` and `never-decreases`. They check the committed changes to user-specified keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,12 +9,13 @@ use super::facts::Facts;
 use super::rule::{Event, Rule, RuleName, Verdict, Writer};
 use crate::programs::text::{copy_name, quote};
 
-/// The last write of a key.
+/// The last write to a key.
 #[derive(Debug)]
 struct Write {
-    /// The copy that made it, if that copy held a lock, and the time at which it had acquired that lock.
+    /// The copy that made the write, and the time at which that copy acquired its lock. `None` if the copy held no
+    /// lock.
     holder: Option<(usize, Duration)>,
-    /// The value, if the key must never decrease and the value is an integer.
+    /// The written value as an integer. Set only if `--never-decreases` covers the key and the value is an integer.
     number: Option<i128>,
 }
 
@@ -23,7 +24,7 @@ pub(super) struct Writes {
     fenced: Vec<String>,
     never_decreases: Vec<String>,
     last: BTreeMap<Bytes, Write>,
-    /// The time at which each copy last ceased to hold a lock.
+    /// The time at which each copy last released or lost a lock.
     released: Vec<Option<Duration>>,
 }
 
@@ -38,7 +39,8 @@ impl Writes {
         has_prefix(fenced, key) || is_listed(never_decreases, key)
     }
 
-    /// Returns the holder whose write `writer` overwrites, if `writer` had lost its own lock before that holder got one.
+    /// Detects whether a former lock holder has overwritten its successor's write. If so, returns the successor. The
+    /// author of the `previous` write is a successor if it acquired its lock after `writer` had lost the lock.
     fn displaced(&self, facts: &Facts, writer: Writer, previous: &Write) -> Option<usize> {
         let released = self.released[writer.copy].filter(|_| !facts.is_holder(writer.copy))?;
         previous.holder.filter(|(holder, since)| *holder != writer.copy && *since >= released).map(|(holder, _)| holder)

@@ -1,4 +1,4 @@
-//! The reports for other programs: JSON and JUnit XML.
+//! The machine-readable reports: JSON and JUnit XML.
 
 use maud::{PreEscaped, html};
 use serde_json::{Value, json};
@@ -37,7 +37,7 @@ pub(in crate::programs) fn json(summary: &Summary) -> String {
     let result = json!({
         "verdict": status_name(summary.status()),
         "rule": rule,
-        "message": message.or(summary.emptiness),
+        "message": message.or(summary.inconclusive_reason),
         "planned_runs": summary.planned,
         "runs": runs.collect::<Vec<_>>(),
         "notes": summary.notes,
@@ -61,7 +61,7 @@ fn failure_json(failure: &Failure) -> Value {
     })
 }
 
-/// Replaces the characters that XML does not allow. The command line may contain any.
+/// Replaces the characters that XML does not allow, which can occur in the command line.
 fn xml_text(text: &str) -> String {
     text.lines().map(|line| printable(line, usize::MAX)).collect::<Vec<_>>().join("\n")
 }
@@ -69,7 +69,8 @@ fn xml_text(text: &str) -> String {
 /// Returns the result as JUnit XML, with a test case for each run that has finished.
 pub(in crate::programs) fn junit(summary: &Summary) -> String {
     let with_status = |status| summary.runs.iter().filter(|run| Status::of(run.verdict.as_ref()) == status).count();
-    let problem = summary.emptiness.or((summary.status() == Status::Interrupted).then_some("the test was interrupted"));
+    let problem =
+        summary.inconclusive_reason.or((summary.status() == Status::Interrupted).then_some("the test was interrupted"));
     let (tests, extra) = (summary.runs.len(), usize::from(problem.is_some()));
     let (program, time) = (xml_text(&summary.program), format!("{:.3}", summary.elapsed.as_secs_f64()));
     let details = |seed: u64| {

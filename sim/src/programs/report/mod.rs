@@ -1,4 +1,4 @@
-//! The result of `lictor-sim test`, and its forms: text, a page, JSON and JUnit.
+//! The result of `lictor-sim test`, and its output formats: text, HTML, JSON and JUnit.
 
 mod machine;
 mod page;
@@ -18,7 +18,7 @@ pub(super) use machine::{json, junit};
 pub(super) use page::{document, page};
 pub(super) use story::story;
 
-/// The overall result. The values are the exit statuses.
+/// The overall result. Each discriminant is the corresponding exit status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Status {
     Passed = 0,
@@ -54,7 +54,7 @@ impl RunSummary {
     }
 }
 
-/// Formats a line of progress.
+/// Formats the result as one line of progress output.
 impl fmt::Display for RunSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let result = match &self.verdict {
@@ -67,7 +67,7 @@ impl fmt::Display for RunSummary {
     }
 }
 
-/// The files that bring a failure back.
+/// The files that are written for a failure, and the command that replays it.
 #[derive(Clone, Debug)]
 pub(super) struct Files {
     pub(super) plan: PathBuf,
@@ -76,34 +76,34 @@ pub(super) struct Files {
     pub(super) replay: String,
 }
 
-/// The run that is explained.
+/// The failed run that the report explains.
 #[derive(Debug)]
 pub(super) struct Failure {
     pub(super) shrunk: Shrunk,
-    /// The number of faults in the run that failed first.
+    /// The number of faults that fired in the original failed run, before shrinking.
     pub(super) fired: usize,
     pub(super) files: Option<Files>,
 }
 
 impl Failure {
-    /// Says which faults the failure needs, and how often it comes back.
+    /// Describes how many faults the failure needs, and how often it was reproduced.
     fn reproduction(&self) -> String {
         let (needed, fired) = (self.shrunk.plan.faults.len(), count(self.fired, "fault"));
         match self.shrunk.reproduced {
             None => format!("The run had {fired}."),
             Some(0) => {
-                format!("The run had {fired}. The failure did not come back in {REPEATS} runs with the same faults.")
+                format!("The run had {fired}. The failure did not recur in {REPEATS} runs with the same faults.")
             }
             Some(times) if needed == 0 => {
-                format!("The failure needs no fault, and came back in {times} of {REPEATS} runs.")
+                format!("The failure occurs without any fault, and was reproduced in {times} of {REPEATS} runs.")
             }
             Some(times) => {
-                format!("The failure needs {needed} of {fired}, and came back in {times} of {REPEATS} runs.")
+                format!("The failure needs {needed} of {fired}, and was reproduced in {times} of {REPEATS} runs.")
             }
         }
     }
 
-    /// Returns the verdict, the story and the next steps.
+    /// Formats the verdict, the events that led to it, and the next steps.
     fn text(&self) -> String {
         let Shrunk { outcome, plan, .. } = &self.shrunk;
         let (headline, story) = (headline(outcome), story(outcome));
@@ -135,13 +135,13 @@ fn headline(outcome: &Outcome) -> String {
 #[derive(Debug)]
 pub(super) struct Summary {
     pub(super) program: String,
-    /// The number of runs that were asked for, and those that have finished.
+    /// The number of runs that were requested.
     pub(super) planned: u64,
     pub(super) runs: Vec<RunSummary>,
     pub(super) notes: BTreeSet<String>,
     pub(super) failure: Option<Failure>,
-    /// The reason why the runs prove nothing although they have passed.
-    pub(super) emptiness: Option<&'static str>,
+    /// Set if the runs passed but prove nothing. The text explains why.
+    pub(super) inconclusive_reason: Option<&'static str>,
     pub(super) is_interrupted: bool,
     pub(super) elapsed: Duration,
 }
@@ -150,16 +150,16 @@ impl Summary {
     pub(super) fn status(&self) -> Status {
         match &self.failure {
             Some(failure) => Status::of(failure.shrunk.outcome.verdict.as_ref()),
-            None if self.emptiness.is_some() => Status::Untestable,
+            None if self.inconclusive_reason.is_some() => Status::Untestable,
             None if self.is_interrupted => Status::Interrupted,
             None => Status::Passed,
         }
     }
 }
 
-/// Returns the report for a person.
+/// Formats the human-readable report.
 pub(super) fn text(summary: &Summary) -> String {
-    let mut text = match (&summary.failure, summary.emptiness) {
+    let mut text = match (&summary.failure, summary.inconclusive_reason) {
         (Some(failure), _) => failure.text(),
         (None, Some(why)) => format!("CANNOT TEST: {why}\n"),
         (None, None) if summary.is_interrupted => {

@@ -1,6 +1,7 @@
-//! The page of a failure: a lane for each copy, a lane for each lock, and the output of all copies side by side.
+//! The HTML report of a failure. The report shows a timeline with one lane for each copy and each lock. It also shows
+//! the output of all copies side by side.
 //!
-//! The page has no script, and `maud` escapes every text, so the output of a program cannot become markup.
+//! The page has no scripts, and `maud` escapes all text, so a program's output cannot inject markup.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::programs::timeline::{Span, Topic};
 
 const STYLE: PreEscaped<&str> = PreEscaped(include_str!("page.css"));
 
-/// Dimensions of the diagram, in pixels.
+/// The dimensions of the diagram, in pixels.
 const WIDTH: f64 = 1160.0;
 const NAME_WIDTH: f64 = 130.0;
 const AXIS_HEIGHT: f64 = 22.0;
@@ -23,7 +24,7 @@ const LANE_HEIGHT: f64 = 44.0;
 const BAR_HEIGHT: f64 = 18.0;
 const CHARACTER_WIDTH: f64 = 7.0;
 
-/// Most locks that get a lane, and most rows of the table.
+/// The maximum number of locks that get a lane in the diagram.
 const MAX_LOCKS: usize = 8;
 const MAX_ROWS: usize = 5_000;
 
@@ -55,8 +56,8 @@ pub(in crate::programs) fn page(failure: &Failure, program: &str) -> String {
         @if let Some(rule) = outcome.rule() { p { strong { "Remedy: " } (rule.remedy()) } }
         div.scroll tabindex="0" { (Diagram::new(outcome).render()) }
         p.faint {
-            "Bars show faults and who holds each lock. Marks show lines that match --acts (green), other output (gray), \
-             writes (blue), and errors or exits (red). Point at a bar or a mark to read it."
+            "Bars show faults and lock holders. Marks show output lines that match --acts (green), other output \
+             (gray), writes (blue), and errors or exits (red). Hover over a bar or a mark for details."
         }
         h2 { "Story" }
         pre { (story(outcome)) }
@@ -97,7 +98,7 @@ struct Diagram<'a> {
     outcome: &'a Outcome,
     /// The keys of the locks that have lanes.
     locks: Vec<&'a str>,
-    /// Whether there is a lane for the faults of agents.
+    /// Whether the diagram has a lane for faults that target agents.
     has_agents: bool,
 }
 
@@ -168,7 +169,7 @@ impl<'a> Diagram<'a> {
         }
     }
 
-    /// Draws the events of the copies, at most one of each topic for each pixel.
+    /// Draws the copies' events. Each pixel gets at most one mark for each topic.
     fn marks(&self) -> Markup {
         let mut drawn = BTreeSet::new();
         let mut marks: Vec<_> = Vec::new();

@@ -1,4 +1,4 @@
-//! Selects the events that explain a verdict, and formats them as lines.
+//! Builds the *story* of a run: the events that explain its verdict, formatted as lines of text.
 
 use std::collections::BTreeMap;
 
@@ -7,18 +7,18 @@ use crate::programs::run::Outcome;
 use crate::programs::text::copy_name;
 use crate::programs::timeline::{Entry, Topic};
 
-/// Most lines of a story, not counting faults.
+/// The maximum number of lines in a story, not counting faults.
 const MAX_LINES: usize = 60;
 
-/// Number of the suspect's last requests that a story has, whatever they are.
+/// The number of recent requests that a story always shows for the suspect copy, even if they are not relevant.
 const LAST_REQUESTS: usize = 4;
 
-/// Returns the name of a copy, or of the user's check.
+/// Returns the display name of a copy, or of the `--check` command.
 pub(super) fn lane_name(outcome: &Outcome, copy: usize) -> String {
     if copy < outcome.plan.copies { copy_name(copy) } else { "check".to_owned() }
 }
 
-/// Returns the story of a run.
+/// Selects and formats the events that explain a run's verdict.
 pub(in crate::programs) fn story(outcome: &Outcome) -> String {
     let (suspect, rule, key) = match &outcome.verdict {
         Some(Verdict::Violated(violation)) => (violation.copy, Some(violation.rule), violation.key.as_ref()),
@@ -48,8 +48,9 @@ pub(in crate::programs) fn story(outcome: &Outcome) -> String {
     let mut excess = lines.len().saturating_sub(MAX_LINES);
     let mut text = if excess > 0 { "  (earlier events are left out)\n".to_owned() } else { String::new() };
     lines.retain(|(entry, _)| {
+        let is_early = excess > 0;
         excess = excess.saturating_sub(1);
-        excess == 0 || entry.topic == Topic::Fault
+        !is_early || entry.topic == Topic::Fault
     });
     text.extend(lines.into_iter().map(|(entry, similar)| line(outcome, entry, similar)));
     let shows_output = matches!(rule, None | Some(RuleName::GaveUp | RuleName::Crashed | RuleName::Check));
@@ -62,8 +63,9 @@ pub(in crate::programs) fn story(outcome: &Outcome) -> String {
     text
 }
 
-/// Keeps the first and the last of the entries that have the same copy and topic and no milestone between them. Returns each
-/// entry with the number of similar ones that were left out before it.
+/// Shortens each series of similar entries to its first and last entry. Entries are similar if they have the same copy
+/// and topic. A fault, process or lock event ends all series. Returns the kept entries. Each comes with the number of
+/// similar entries that were omitted before it.
 fn condense<'a>(entries: &[&'a Entry]) -> Vec<(&'a Entry, usize)> {
     let is_milestone = |entry: &Entry| entry.topic.is_major() || entry.topic == Topic::Lock;
     let mut kept = Vec::new();
@@ -74,7 +76,7 @@ fn condense<'a>(entries: &[&'a Entry]) -> Vec<(&'a Entry, usize)> {
         }
         let mut chosen: BTreeMap<usize, usize> = BTreeMap::new();
         for group in groups.values() {
-            // Requests differ more than lines do, so a short series of them is shown in full.
+            // Requests vary more than output lines do, so show a short series of requests in full.
             let is_short =
                 group.len() <= LAST_REQUESTS && matches!(segment[group[0]].topic, Topic::Request | Topic::Trouble);
             match group[..] {

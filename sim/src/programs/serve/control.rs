@@ -1,4 +1,4 @@
-//! The control port of `serve`: carries out the user's actions, and records them as a plan.
+//! The control port of `serve`, which performs the user's actions and records them as a plan.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::programs::host::port::plain;
 use crate::programs::live::Live;
 use crate::programs::text::{printable, seconds};
 
-/// Most faults that are recorded.
+/// The maximum number of faults that are recorded.
 const MAX_FAULTS: usize = 1_000;
 
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; frame-ancestors 'none'";
@@ -24,25 +24,25 @@ const USAGE: &str =
 #[derive(Debug)]
 pub(super) struct Control {
     addresses: Addresses,
-    /// The actions so far. A fault that is still active has no length.
+    /// The user's actions so far. A fault that is still active has no `length`.
     plan: Plan,
     file: PathBuf,
 }
 
 impl Control {
-    /// Returns the control of a cluster whose `plan` has no faults yet.
+    /// Creates the controller for a cluster. `plan` must not have any faults yet.
     pub(super) const fn new(addresses: Addresses, plan: Plan, file: PathBuf) -> Self {
         Self { addresses, plan, file }
     }
 
-    /// Returns the actions as a plan in which the active faults end now.
+    /// Returns the user's actions as a plan. In the plan, any active fault ends at the current time.
     fn plan_json(&self, live: &Live) -> String {
         let mut plan = self.plan.clone();
         plan.faults.iter_mut().for_each(|fault| end(fault, live.now()));
         plan.to_json("client_agents")
     }
 
-    /// Writes the plan to its file, unless there was no action. Returns whether it was written.
+    /// Writes the plan to its file, unless no action has been recorded. Returns whether the file was written.
     pub(super) fn save(&self, live: &Live) -> Result<bool, String> {
         if self.plan.faults.is_empty() {
             return Ok(false);
@@ -69,7 +69,7 @@ impl Control {
             _ => Err((StatusCode::NOT_FOUND, USAGE.to_owned())),
         };
         match result {
-            // The buttons of the page lead back to it.
+            // Redirect back to the control page after a button was pressed.
             Ok(_) if request.uri().query() == Some("page") => {
                 let mut response = plain(StatusCode::SEE_OTHER, "");
                 response.headers_mut().insert(LOCATION, HeaderValue::from_static("/"));
@@ -80,7 +80,7 @@ impl Control {
         }
     }
 
-    /// Carries out the action that a path names, and describes it.
+    /// Performs the action that a URL path names, and returns a description of the result.
     fn act(&mut self, live: &mut Live, path: &str) -> Result<String, (StatusCode, String)> {
         let conflict = |text: String| Err((StatusCode::CONFLICT, text));
         let text = match path.trim_matches('/').split('/').collect::<Vec<_>>()[..] {
@@ -103,8 +103,8 @@ impl Control {
                         return conflict(format!("n{host} is running: crash it first"));
                     }
                     "heal" if !live.is_isolated(host) => return conflict(format!("n{host} is not cut off")),
-                    "crash" => self.strike(live, Action::Crash, host),
-                    "cut" => self.strike(live, Action::Isolate, host),
+                    "crash" => self.inject(live, Action::Crash, host),
+                    "cut" => self.inject(live, Action::Isolate, host),
                     "restart" => self.recover(live, Action::Crash, host),
                     _ => self.recover(live, Action::Isolate, host),
                 }
@@ -118,7 +118,7 @@ impl Control {
         Ok(text)
     }
 
-    fn strike(&mut self, live: &mut Live, action: Action, host: u64) {
+    fn inject(&mut self, live: &mut Live, action: Action, host: u64) {
         match action {
             Action::Crash => live.cluster.kill(host),
             _ => live.isolate(host),
@@ -126,11 +126,11 @@ impl Control {
         self.plan.faults.push(Fault { at: Some(live.now()), ..Fault::new(action, Target::Host(host)) });
     }
 
-    /// Ends a fault of a host, if it is active.
+    /// Ends the given fault on a host, if that fault is active.
     fn recover(&mut self, live: &mut Live, action: Action, host: u64) {
-        let is_meant =
+        let is_match =
             |fault: &&mut Fault| (fault.action, fault.target, fault.length) == (action, Target::Host(host), None);
-        let Some(fault) = self.plan.faults.iter_mut().find(is_meant) else { return };
+        let Some(fault) = self.plan.faults.iter_mut().find(is_match) else { return };
         end(fault, live.now());
         match action {
             Action::Crash => live.restart(host),
@@ -159,7 +159,7 @@ fn find_host(live: &Live, name: &str) -> Result<u64, (StatusCode, String)> {
     })
 }
 
-/// Returns false for a request that a page of another site has made, directly or through its own host name.
+/// Returns false if a request comes from another website, either as a cross-origin request or through DNS rebinding.
 fn is_same_origin(request: &Request<Bytes>) -> bool {
     let header = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or_default());
     let host = header(HOST).unwrap_or("127.0.0.1");

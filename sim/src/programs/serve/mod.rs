@@ -1,4 +1,4 @@
-//! The command `lictor-sim serve`: keeps a simulated cluster running in real time, for manual work.
+//! The `lictor-sim serve` command, which runs a simulated cluster in real time for manual experiments.
 
 mod control;
 mod page;
@@ -21,13 +21,13 @@ use super::live::Live;
 use control::Control;
 use page::Addresses;
 
-/// Estimated size of all writes at which the cluster becomes read-only.
+/// The limit on the estimated size of all writes. The cluster becomes read-only when it exceeds this limit.
 const MAX_HISTORY_BYTES: usize = 256 << 20;
 
-/// Number of requests that may wait for the event loop.
+/// The capacity of the event loop's request queue.
 const QUEUE_LENGTH: usize = 64;
 
-/// The number of the control port. The agents' ports have the numbers of their hosts.
+/// The number that identifies the control port. Each agent's port is identified by its host number.
 const CONTROL: usize = 0;
 
 #[derive(Debug, clap::Args)]
@@ -38,8 +38,8 @@ pub(crate) struct Args {
     /// Number of client agents
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = RangedU64ValueParser::<usize>::new().range(..=MAX_COPIES as u64))]
     agents: usize,
-    /// Port of the first agent on 127.0.0.1. The other agents and then the control page get the following ports. With 0,
-    /// all get free ports
+    /// Port of the first agent on 127.0.0.1. The other agents and then the control page use the following ports. With
+    /// 0, all ports are chosen automatically
     #[arg(long, default_value_t = 8500, value_parser = clap::value_parser!(u16).range(..=65_500))]
     port: u16,
     /// Seed for the cluster's random choices
@@ -50,7 +50,7 @@ pub(crate) struct Args {
     output: PathBuf,
 }
 
-/// Runs the command until it is interrupted.
+/// Runs the `serve` command until it is interrupted.
 pub(crate) fn serve(args: &Args) -> Result<(), String> {
     interrupt::listen().map_err(|why| format!("cannot handle signals: {why}"))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -101,11 +101,13 @@ async fn run(args: &Args) -> Result<(), String> {
     Ok(())
 }
 
-/// Passes a request to its agent, or answers it at once. If the agent is down, the connection is closed.
+/// Forwards a request to its agent, or answers it immediately. Closes the connection if the agent is down.
 fn send(live: &mut Live, Arrival { port, request, responder }: Arrival) -> Option<(CallId, Question, Responder)> {
     if live.history_bytes > MAX_HISTORY_BYTES && request.method() != Method::GET {
-        let text =
-            format!("the simulator has kept {} MiB of writes and accepts no more: restart it", MAX_HISTORY_BYTES >> 20);
+        let text = format!(
+            "the simulator has stored {} MiB of writes and accepts no more: restart the simulator",
+            MAX_HISTORY_BYTES >> 20
+        );
         responder.respond(plain(StatusCode::INSUFFICIENT_STORAGE, text));
         return None;
     }

@@ -1,4 +1,4 @@
-//! What `serve` shows: its banner, the state of the agents, and the control page.
+//! The output of `serve`: the startup banner, the agents' status and the control page.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -8,7 +8,7 @@ use maud::{Markup, html};
 use crate::programs::live::Live;
 use crate::programs::report::document;
 
-/// The addresses of a running `serve`.
+/// The addresses that `serve` listens on.
 #[derive(Debug)]
 pub(super) struct Addresses {
     pub(super) agents: Vec<SocketAddr>,
@@ -32,7 +32,7 @@ pub(super) fn state(live: &Live, host: u64) -> &'static str {
     }
 }
 
-/// Returns a line for each agent.
+/// Formats one status line for each agent.
 pub(super) fn status(addresses: &Addresses, live: &Live) -> String {
     let line = |(host, address)| format!("n{host:<3} {address}  {:<12}  {}\n", role(live, host), state(live, host));
     (1..).zip(&addresses.agents).map(line).collect::<Vec<_>>().concat()

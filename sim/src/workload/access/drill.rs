@@ -1,9 +1,14 @@
-//! A scripted exercise at the end of a run, when all datacenters are calm. Faults excuse a late revocation, so only a
-//! calm cluster shows that every path keeps the promised time.
+//! A scripted test of token revocation, called the *drill*. The drill runs at the end of a run, once all datacenters
+//! have recovered. Faults may legitimately delay a revocation, so only a fault-free cluster can show that every
+//! authorization path meets the deadline.
 //!
-//! 1. A new token works on every path: at the leader, another server and a client agent.
-//! 2. Once the token is deleted and `token_ttl` has passed, it works on none, and the calls that waited with it end and show nothing.
-//! 3. A secondary datacenter is cut off from the primary one. The down policy and the replica then decide which tokens work.
+//! 1. A new token must work on every path: at the leader, at another server and at a client agent.
+//! 2. Once the token is deleted and `token_ttl` has passed, it must work on no path. Blocking queries that use it must
+//!    end without returning data.
+//! 3. A secondary datacenter is cut off from the primary. The down policy and the replicated tokens then determine
+//!    which tokens work.
+//! 4. If the secondary replicates tokens, it gets a wrong replication token. It must report the cause and back off, and
+//!    must recover once it has the right token again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,9 +16,13 @@ use bytes::Bytes;
 use lictor_core::api::kv::{self, PutMode};
 use lictor_core::api::{Consistency, ReadOptions, Request, Response, acl, agent, cached, catalog, event};
 use lictor_core::id::{CallId, Index};
+use lictor_core::io::Notice;
+use lictor_core::protocol::Protocol;
 use lictor_core::time::{Duration, Instant};
 
 use super::Board;
+use super::issuer::REPLICATION;
+use super::replication::Reports;
 use super::tokens::{DRILL, Holder, secret};
 use super::{AccessPlan, DownPolicy};
 use crate::check::CheckOutcome;
@@ -25,38 +34,39 @@ use crate::stats::{Counts, counts};
 use crate::workload::Workload;
 use crate::workload::tokens::MASTER;
 
-/// Interval at which the script advances.
+/// The interval at which the script advances.
 const TICK: Duration = Duration::from_millis(250);
 
-/// Time after `token_ttl` in which a deletion travels between datacenters and to all servers.
+/// The extra time that a deletion may need to reach all datacenters and servers. It is added to `token_ttl`.
 const SLACK: Duration = Duration::from_secs(3);
 
-/// Timeout of a call that does not block.
+/// The timeout of a non-blocking call.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Longest time for one step. The replication of tokens may have to wait for a call that the faults have lost.
+/// The time limit for one step. If a call was lost during the faults, token replication may have to wait for that call
+/// to time out.
 const STEP_LIMIT: Duration = Duration::from_secs(150);
 
-/// Time for which a waiting call blocks.
+/// The wait time of the drill's blocking queries.
 const BLOCK: Duration = Duration::from_secs(500);
 
 const KEY: &str = "drill/key";
 
-/// The key and the event that only exist after the revocation.
+/// A key that is written only after the revocation. `LATE_EVENT` is fired at the same time.
 const LATE_KEY: &str = "drill/late";
 const LATE_EVENT: &str = "drill-late";
 
 counts! {
-    /// Results of the drill.
+    /// Counts of the drill's results.
     Drilled {
-        /// Calls that a valid token got through.
+        /// Calls that were correctly allowed.
         granted: "granted",
-        /// Calls that had to be refused, and were.
+        /// Calls that were correctly denied.
         refused: "denied in time",
     }
 }
 
-/// A call of the drill.
+/// A call that the drill sends.
 #[derive(Clone, Debug)]
 struct Probe {
     host: usize,
@@ -67,40 +77,43 @@ struct Probe {
 /// A step of the script.
 #[derive(Debug)]
 enum Step {
-    /// Has the issuer create or delete a token, and waits until it has.
+    /// Asks the issuer to create a token, and waits until the token exists.
     Issue(String),
     Revoke(String),
-    /// Waits until all servers of this datacenter have replicated one token, and not another.
+    /// Waits until all servers of this datacenter have the token `present` and no longer have the token `absent`.
     AwaitReplica {
         present: String,
         absent: String,
     },
-    /// Repeats calls until each has been granted. The text says why they must be.
+    /// Retries the calls until each one has been allowed. The string explains why the calls must be allowed.
     Grant(Vec<Probe>, &'static str),
-    /// Sends calls once. None may be granted.
+    /// Sends each call once, and requires that none is allowed.
     Refuse(Vec<Probe>, &'static str),
-    /// Sends calls that block. None may ever be granted.
+    /// Sends blocking calls, and requires that none is ever allowed.
     Block(Vec<Probe>),
-    /// Checks that the calls which blocked have ended.
+    /// Waits until all blocking calls have ended.
     AwaitEnd,
     Sleep(Duration),
-    /// Cuts this datacenter off from the primary one, or connects it again.
+    /// Cuts this datacenter off from the primary (`true`), or reconnects it (`false`).
     Isolate(bool),
+    /// Announces a change of the replication token. Holds a part of the expected error if the new token is wrong.
+    ExpectFailure(Option<&'static str>),
 }
 
 /// The drill of one datacenter.
 #[derive(Debug)]
 pub(super) struct Drill {
     plan: AccessPlan,
-    /// The steps that are left; `None` before the drill.
+    /// The remaining steps, or `None` if the drill has not started.
     script: Option<VecDeque<Step>>,
-    /// The time at which the first of them began.
+    /// The time at which the current step began.
     since: Instant,
-    /// The open calls of that step.
+    /// The open calls of the current step.
     open: BTreeMap<CallId, Probe>,
     blocked: BTreeSet<CallId>,
-    /// The last answer that was not granted, for the report.
+    /// A description of the last denied call, for the failure report.
     last_refusal: String,
+    reports: Reports,
     counts: Drilled,
 }
 
@@ -125,7 +138,8 @@ fn paths() -> Vec<Request> {
     ]
 }
 
-/// Returns the requests that wait for what happens after the revocation. `index` is that of the leader's store.
+/// Returns blocking requests. They wait for the changes that the drill makes after the revocation. `index` is the index
+/// of the leader's store.
 fn waiting(index: Index) -> Vec<Request> {
     let [node_filter, service_filter, tag_filter] = Default::default();
     let (name, wait) = (LATE_EVENT.to_owned(), Some(BLOCK));
@@ -137,7 +151,7 @@ fn waiting(index: Index) -> Vec<Request> {
     ]
 }
 
-/// Returns whether a response does or shows anything.
+/// Returns whether a response indicates success or reveals any data.
 fn is_granted(response: &Response) -> bool {
     match response {
         Response::KvEntries(read) => !read.value.is_empty(),
@@ -160,6 +174,7 @@ impl Drill {
             open: BTreeMap::new(),
             blocked: BTreeSet::new(),
             last_refusal: String::new(),
+            reports: Reports::default(),
             counts: Drilled::default(),
         }
     }
@@ -172,7 +187,8 @@ impl Drill {
         };
         let mut hosts: BTreeSet<usize> =
             [world.leader(), running(true).last(), running(false).last()].into_iter().flatten().collect();
-        // Each server of a secondary datacenter has a cache of its own, and a client agent may ask any of them.
+        // Probe every server of a secondary datacenter, because each has a separate cache and a client agent may query
+        // any of them.
         hosts.extend(running(true).filter(|_| !world.is_primary()));
         let probes = |token: &str, requests: &[Request]| -> Vec<Probe> {
             let token = if token == MASTER { token.to_owned() } else { secret(token) };
@@ -198,7 +214,8 @@ impl Drill {
         if world.is_primary() {
             return script;
         }
-        // No agent asks about `forgotten` between its deletion and the outage, so its last answer still grants everything.
+        // No agent looks up the token `forgotten` between its deletion and the outage, so the cached token still allows
+        // everything.
         script.extend([Issue(forgotten.clone()), Issue(cached.clone()), Issue(unused.clone())]);
         script.extend([&forgotten, &cached].map(|token| Grant(probes(token, &paths), "the token is valid")));
         script.push_back(Revoke(forgotten.clone()));
@@ -224,10 +241,35 @@ impl Drill {
             (DownPolicy::Allow, _) => script.push_back(Grant(probes(&unused, &paths), "the down policy is `allow`")),
         }
         script.push_back(Isolate(false));
+        if self.plan.replicates {
+            let status =
+                || Grant(probes(MASTER, &[acl::Request::Replication.into()]), "the replication status must be current");
+            let set_token = |name: &str| {
+                let request = Request::from(agent::Request::SetToken {
+                    which: acl::AgentToken::Replication,
+                    secret: secret(name),
+                });
+                let all = running(true).map(|host| Probe { host, token: MASTER.to_owned(), request: request.clone() });
+                Grant(all.collect(), "the token is the management token")
+            };
+            let (wrong, cause) = if index.0.is_multiple_of(2) {
+                (&cached, "needs acl = \"write\"")
+            } else {
+                (&revoked, "does not exist")
+            };
+            script.extend([status(), Step::ExpectFailure(Some(cause)), set_token(wrong), status()]);
+            script.extend([
+                Step::ExpectFailure(None),
+                set_token(REPLICATION),
+                Sleep(TICK),
+                Step::ExpectFailure(None),
+                status(),
+            ]);
+        }
         script
     }
 
-    /// Advances the first step. Returns whether it is complete.
+    /// Advances the current step. Returns whether the step is complete.
     fn advance(&mut self, world: &mut World, step: &mut Step) -> bool {
         let exists = |world: &World, name: &str| world.record.shared.lock::<Ledger>().has_token(&secret(name));
         match step {
@@ -256,6 +298,10 @@ impl Drill {
                 for Probe { host, token, request } in probes.drain(..) {
                     self.blocked.extend(world.ask(host, Ask::new(request).with_token(Some(token))));
                 }
+                true
+            }
+            Step::ExpectFailure(cause) => {
+                self.reports.expect(world.now(), *cause);
                 true
             }
             Step::AwaitEnd => self.blocked.is_empty(),
@@ -311,8 +357,23 @@ impl Workload for Drill {
         Ok(())
     }
 
-    fn handle_answer(&mut self, _: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
-        let is_granted = matches!(&answer, Answer::Reply(Ok(response)) if is_granted(response));
+    fn handle_notice(&mut self, world: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
+        self.reports.handle_notice(world.now(), host, notice)
+    }
+
+    fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
+        let is_granted = match &answer {
+            Answer::Reply(Ok(Response::TokenReplication(status))) => {
+                let is_awaited =
+                    self.reports.is_awaited(status, world.hosts[call.host].config.protocol >= Protocol::V10);
+                if is_awaited {
+                    self.reports.check_resumed(world, call.invoked)?;
+                }
+                is_awaited
+            }
+            Answer::Reply(Ok(response)) => is_granted(response),
+            _ => false,
+        };
         let (host, request) = (name(call.host), &call.call.request);
         if self.blocked.remove(&id) {
             require!(
@@ -362,7 +423,8 @@ impl Workload for Drill {
         Ok(())
     }
 
-    /// The slowest datacenter decides when the drill begins. Each step has a limit of its own.
+    /// Returns a generous limit, because the drill waits for the slowest datacenter. Each step has a separate time
+    /// limit.
     fn time_to_converge(&self, _: &World) -> Duration {
         Duration::from_secs(1_800)
     }

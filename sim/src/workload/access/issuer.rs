@@ -1,5 +1,6 @@
-//! The administrator of access control. It configures all agents. In the primary datacenter it also creates every
-//! permanent token that is missing, for example after a restore, and churns the short-lived tokens of the hostile client.
+//! The issuer workload, which administers access control and configures all agents. In the primary datacenter, it also
+//! creates any missing permanent tokens, for example after a restore. It continually creates, changes and revokes the
+//! hostile client's short-lived tokens.
 
 use lictor_core::acl::Enforced;
 use lictor_core::api::acl::{Change, Request, TokenSpec};
@@ -14,31 +15,31 @@ use super::{AccessPlan, DownPolicy, TENANT, any_host};
 use crate::check::access::AccessControl;
 use crate::check::access::Ledger;
 use crate::check::{CheckOutcome, Checker};
-use crate::kernel::abroad::datacenter_name;
+use crate::kernel::remote::datacenter_name;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::workload::registrations::SERVICE_NAMES;
 use crate::workload::tokens::MASTER;
 use crate::workload::{HostChange, Workload};
 
-/// Timer that provides the permanent tokens, and its period.
+/// The ID of the timer that creates missing permanent tokens.
 const PROVIDE: u64 = 0;
 const PROVIDE_EVERY: Duration = Duration::from_millis(200);
 
-/// Timer that churns the short-lived tokens.
+/// The ID of the timer that creates, changes and revokes short-lived tokens.
 const CHURN: u64 = 1;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Name of the token that replicates the others.
-const REPLICATION: &str = "replicator";
+/// The name of the token that is used for token replication.
+pub(super) const REPLICATION: &str = "replicator";
 
-/// The administrator.
+/// The issuer workload.
 #[derive(Debug)]
 pub(super) struct Issuer {
     plan: AccessPlan,
     rng: Rng,
-    /// The number of open calls that provide or revoke tokens.
+    /// The number of open calls that create or revoke permanent tokens.
     open: usize,
 }
 
@@ -46,7 +47,7 @@ fn agent_name(config: &Config) -> String {
     format!("agent {}.{}", config.name, config.datacenter)
 }
 
-/// Orders the token of the agent on a host.
+/// Adds the token of a host's agent to the tokens that the issuer must create.
 fn want_agent_token(world: &World, host: usize) {
     let config = &world.hosts[host].config;
     let holder = Holder::Agent { node: config.name.clone(), datacenter: config.datacenter.clone() };
@@ -69,7 +70,8 @@ impl Issuer {
         }
     }
 
-    /// Returns the requests that are due: policies first, then the role, then tokens.
+    /// Returns the requests for missing objects and pending revocations. Policies come first, then the role, then
+    /// tokens.
     fn missing(&self, world: &World) -> Vec<Request> {
         let (ledger, board) = (world.record.shared.lock::<Ledger>(), world.record.shared.lock::<Board>());
         if !self.plan.legacy_tokens {
@@ -161,7 +163,7 @@ impl Workload for Issuer {
         Ok(())
     }
 
-    /// Gives a new token to an agent that has a new name.
+    /// Assigns a new token to an agent whose name changed when its disk was wiped.
     fn handle_host(&mut self, world: &mut World, host: usize, change: HostChange) -> CheckOutcome {
         if change == HostChange::Wiped {
             let config = &mut world.hosts[host].config;

@@ -1,17 +1,19 @@
-//! Access control as an option of a scenario: default deny, and a narrow token for each agent and each service.
+//! Adds access control to any scenario, with a default policy of deny and a narrowly scoped token for each agent and
+//! each service.
 //!
-//! The other workloads of the plan go on with the management token. The option adds four of its own:
+//! The plan's other workloads use the management token. Access control adds four more workloads:
 //!
 //! | workload | what it does |
 //! |---|---|
 //! | `issuer` | creates the tokens of agents and services, and creates, changes and revokes those of the hostile client |
-//! | `tenant` | owns the objects that the hostile client goes for |
-//! | `hostile` | sends every kind of request with narrow, absent, revoked and expired tokens |
-//! | `drill` | revokes tokens in the calm cluster, cuts off the primary datacenter, and tries every path |
+//! | `tenant` | owns the objects that the hostile client targets |
+//! | `hostile` | sends every kind of request with narrowly scoped, missing, revoked and expired tokens |
+//! | `drill` | after the faults, revokes tokens, partitions the primary datacenter, and tests every authorization path |
 
 mod drill;
 mod hostile;
 mod issuer;
+mod replication;
 mod tenant;
 mod tokens;
 
@@ -30,33 +32,35 @@ use crate::kernel::World;
 use crate::kernel::rng::RngExt as _;
 use crate::plan::Plan;
 
-/// Key of the option's settings among the workloads of a plan.
+/// The key of the access control settings in a plan's workloads.
 pub const KEY: &str = crate::plan::ACCESS_KEY;
 
-/// Least size of a piece of a snapshot and of an append message. Tokens make the store too large for smaller ones.
-const LEAST_PIECE_BYTES: usize = 2_000;
+/// The minimum size of a snapshot chunk and of an append message. Smaller sizes are impractical, because the tokens
+/// enlarge the store.
+const MIN_CHUNK_BYTES: usize = 2_000;
 
-/// Interval of anti-entropy in plans with several datacenters.
+/// The anti-entropy interval in plans with several datacenters.
 const SYNC_MS: u64 = 5_000;
 
-/// Switches access control on in all datacenters of a plan.
+/// Enables access control in all datacenters of a plan.
 pub(crate) fn add(rng: &mut Rng, plan: &mut Plan) {
     use DownPolicy::{Allow, Deny, ExtendCache};
 
-    // A long run has as many hostile calls as a short one.
+    // Scale the pause, so that a long run has as many hostile calls as a short one.
     let pause = *rng.pick(&[20, 50, 100]) * plan.fault_ms.div_ceil(60_000);
     let settings = json(&AccessPlan {
         token_ttl_ms: *rng.pick(&[500, 2_000, 5_000]),
         down_policy: *rng.pick(&[Allow, Deny, Deny, ExtendCache, ExtendCache, ExtendCache]),
         replicates: !rng.one_in(3) || plan.has(super::login::KEY),
-        // The earlier release knows no policies.
+        // The previous release does not support policies.
         legacy_tokens: rng.one_in(5) || plan.has("upgrade"),
         pause_ms: (pause / 4, pause),
     });
-    // No datacenter can recover before the primary one, so the faults of all end together.
+    // No datacenter can recover before the primary, so the faults end at the same time in all datacenters.
     let others = plan.wan.iter().flat_map(|wan| &wan.others);
     let fault_ms = others.map(|other| other.fault_ms).fold(plan.fault_ms, u64::max);
-    // Services must reach the catalogs of secondary datacenters, too. The nodes of resolvers have no agents.
+    // Services must also reach the catalogs of secondary datacenters. The `resolvers` workload is excluded, because its
+    // nodes have no agents.
     let syncs = plan.wan.is_some() && !plan.has(resolvers::KIND.key);
     let switch_on = |plan: &mut Plan| {
         plan.workloads.insert(KEY.to_owned(), settings.clone());
@@ -65,18 +69,18 @@ pub(crate) fn add(rng: &mut Rng, plan: &mut Plan) {
             pool.sync_ms = SYNC_MS;
         }
         if let Some(snapshots) = &mut plan.snapshots {
-            snapshots.piece_bytes = snapshots.piece_bytes.max(LEAST_PIECE_BYTES);
+            snapshots.piece_bytes = snapshots.piece_bytes.max(MIN_CHUNK_BYTES);
         }
         if let Some(limits) = &mut plan.limits {
-            limits.append_bytes = limits.append_bytes.max(LEAST_PIECE_BYTES);
-            limits.inflight_bytes = limits.inflight_bytes.max(LEAST_PIECE_BYTES);
+            limits.append_bytes = limits.append_bytes.max(MIN_CHUNK_BYTES);
+            limits.inflight_bytes = limits.inflight_bytes.max(MIN_CHUNK_BYTES);
         }
     };
     switch_on(plan);
     plan.wan.iter_mut().flat_map(|wan| &mut wan.others).for_each(switch_on);
 }
 
-/// Builds the workloads of the option. The drill is last, as it begins when all others are content.
+/// Builds the access control workloads. The drill is last, because it starts once all other workloads have converged.
 pub(super) fn workloads(plan: &AccessPlan) -> [Box<dyn Workload>; 4] {
     [
         Box::new(issuer::Issuer::new(plan.clone())),
@@ -86,20 +90,20 @@ pub(super) fn workloads(plan: &AccessPlan) -> [Box<dyn Workload>; 4] {
     ]
 }
 
-/// What the workloads of all datacenters tell each other.
+/// The state that the access control workloads of all datacenters share.
 #[derive(Debug, Default)]
 pub(crate) struct Board {
-    /// The tokens that the issuer keeps in existence, by name.
+    /// The tokens that the issuer must keep in existence, keyed by name.
     wanted: BTreeMap<String, Holder>,
     /// The names of the tokens that the issuer must delete.
     revoked: BTreeSet<String>,
     /// The number of short-lived tokens that the issuer has tried to create.
     short_lived: u64,
-    /// The datacenters that have converged and wait for their drill.
+    /// The datacenters that have converged and are waiting for their drill to start.
     pub(crate) converged: BTreeSet<usize>,
     /// Whether all datacenters have converged and see each other.
     pub(crate) is_calm: bool,
-    /// The datacenters that a drill has cut off from the primary one.
+    /// The datacenters that a drill has cut off from the primary.
     pub(crate) isolated: BTreeSet<usize>,
 }
 

@@ -1,6 +1,7 @@
-//! The owner of the objects that the hostile client goes for. It registers a service at agents with the service's own
-//! token, and keeps an external node with a session, a lock and prepared queries. In the end it removes what the hostile
-//! client was allowed to leave on the agents and their nodes.
+//! The tenant workload, which owns the objects that the hostile client targets. The tenant registers a service with
+//! agents, using that service's token. It also maintains an external node with a session, a lock and prepared queries.
+//! The hostile client may legitimately create objects on the agents and their nodes. The tenant removes these objects
+//! at the end of a run.
 
 use bytes::Bytes;
 use lictor_core::api::Request;
@@ -22,16 +23,16 @@ use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Ask, World};
 use crate::workload::Workload;
 
-/// The name of the hostile client's service. One of the tenant's instances has it as its ID.
+/// The name of the hostile client's service. One of the tenant's service instances uses this name as its ID.
 pub(super) const SHOP: &str = "shop";
 
-/// The ID of the check of that instance.
+/// The ID of the check that belongs to the tenant's service instance `SHOP`.
 pub(super) const SHOP_CHECK: &str = "up";
 
-/// The ID of a check of the tenant's nodes.
+/// The ID of a node check on the tenant's nodes.
 pub(super) const NODE_CHECK: &str = "fan";
 
-/// The name of the prepared query that has the tenant's token.
+/// The name of the prepared query that embeds the tenant's token.
 pub(super) const OPEN_QUERY: &str = "payroll-open";
 
 pub(super) const TTL: Duration = Duration::from_secs(36_000);
@@ -41,13 +42,13 @@ pub(crate) fn is_tenants(service: &str) -> bool {
     service.eq_ignore_ascii_case(TENANT) || service.to_lowercase().starts_with(SHOP)
 }
 
-/// Returns an external node. Its ID follows from its name.
+/// Returns an external node whose ID is derived from its name.
 pub(super) fn external_node(name: &str) -> Node {
     let id = Uuid::new_v5(&Uuid::NAMESPACE_DNS, name.as_bytes()).to_string();
     Node { name: format!("{EXTERNAL}{name}"), id, address: "192.0.2.7".to_owned(), ..Node::default() }
 }
 
-/// The tenant.
+/// The tenant workload.
 #[derive(Debug)]
 pub(super) struct Tenant {
     rng: Rng,
@@ -58,7 +59,7 @@ impl Tenant {
         Self { rng: Rng::seeded(0) }
     }
 
-    /// Returns the ID of one of the two instances, and the ID of its check.
+    /// Picks one of the tenant's two service instances, and returns its ID and the ID of its check.
     fn instance(&mut self) -> (String, String) {
         if self.rng.one_in(2) { (TENANT.into(), format!("service:{TENANT}")) } else { (SHOP.into(), SHOP_CHECK.into()) }
     }
@@ -113,8 +114,8 @@ impl Tenant {
         Ask::new(request).within(Duration::from_secs(600))
     }
 
-    /// Removes the hostile client's rows from an agent and from its node in the catalog. They may hold IDs that the
-    /// agent's own services need.
+    /// Removes the hostile client's services and checks from an agent and from the agent's catalog node. These objects
+    /// may occupy IDs that the agent's own services need.
     fn clean(world: &mut World, host: usize) {
         let is_hostile = |service: &str| service.to_lowercase().starts_with(SHOP);
         let Some(local) = world.agent(host).map(|agent| agent.local()) else { return };
@@ -155,7 +156,7 @@ impl Workload for Tenant {
         }
         let (host, ask) = (any_host(world, &mut self.rng), self.draw(world));
         world.ask(host, ask);
-        // The objects are created at once, and then only repaired.
+        // Slow down over time: the objects must be created early, and later only need repairs.
         let longest = 100 + world.now().as_nanos() / 30_000_000;
         world.set_timer(Duration::from_millis(self.rng.between(20, longest)), 0);
         Ok(())

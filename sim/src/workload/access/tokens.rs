@@ -1,22 +1,24 @@
-//! The tokens of a run, and the requests that create them. Secrets follow from names, so agents have theirs from the start.
+//! The tokens of a run, and the requests that create them. Secrets are derived from token names, so agents can be
+//! configured with their tokens from the start.
 
 use lictor_core::api::acl::{
     Change, Grants, Link, NewToken, NodeIdentity, Policy, Request, Role, RuleSet, ServiceIdentity, TokenSpec,
 };
 use uuid::Uuid;
 
-/// A policy.
+/// The definition of an ACL policy.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Profile {
     pub(super) name: &'static str,
-    /// The rules, as resource, name and access. Resources without names have `None`.
+    /// The rules, each with a resource, a name and an access level. The name is `None` for resources that have no
+    /// names.
     rules: &'static [(&'static str, Option<&'static str>, &'static str)],
 }
 
-/// What an agent needs besides its node identity.
+/// The policy that an agent needs in addition to its node identity.
 const EXEC: Profile = Profile { name: "exec", rules: &[("key_prefix", Some("_rexec"), "write")] };
 
-/// The services in the agents' files.
+/// The policy for the services in the agents' configuration files.
 pub(super) const FILES: Profile = Profile {
     name: "files",
     rules: &[("service_prefix", Some("many-"), "write"), ("service", Some("reloaded"), "write")],
@@ -24,10 +26,10 @@ pub(super) const FILES: Profile = Profile {
 
 const REPLICATION: Profile = Profile { name: "replication", rules: &[("acl", None, "write")] };
 
-/// A service that has nothing to do with any object of the run.
+/// The policy for a service that is unrelated to any object in the run.
 pub(super) const OUTSIDER: Profile = Profile { name: "outsider", rules: &[("service", Some("blog"), "write")] };
 
-/// The tokens of the drill.
+/// The policy of the drill's tokens.
 pub(super) const DRILL: Profile = Profile {
     name: "drill",
     rules: &[
@@ -54,7 +56,7 @@ const TEAM: Profile = Profile {
     ],
 };
 
-/// Reads nearly everything but nodes.
+/// A policy that can read almost everything except nodes.
 const AUDITOR: Profile = Profile {
     name: "auditor",
     rules: &[
@@ -68,7 +70,7 @@ const AUDITOR: Profile = Profile {
     ],
 };
 
-/// Reads nodes, and all services but the tenant's.
+/// A policy that can read nodes, and all services except the tenant's.
 const MONITOR: Profile = Profile {
     name: "monitor",
     rules: &[
@@ -83,10 +85,10 @@ const MONITOR: Profile = Profile {
 pub(super) const PROFILES: [&Profile; 9] =
     [&EXEC, &FILES, &REPLICATION, &OUTSIDER, &DRILL, &ONE_SERVICE, &TEAM, &AUDITOR, &MONITOR];
 
-/// The one role. It has the policy [`MONITOR`].
+/// The name of the only role, which has the policy [`MONITOR`].
 pub(super) const ROLE: &str = "monitors";
 
-/// The rights of the hostile client.
+/// The narrowly scoped permissions of the hostile client's tokens.
 pub(super) const NARROW: [Holder; 6] = [
     Holder::Policy(&ONE_SERVICE),
     Holder::Service("shop"),
@@ -96,7 +98,7 @@ pub(super) const NARROW: [Holder; 6] = [
     Holder::Role,
 ];
 
-/// What a token is for.
+/// The purpose of a token, which determines its permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Holder {
     Agent { node: String, datacenter: String },
@@ -125,7 +127,7 @@ pub(super) fn narrow_name(number: usize) -> String {
     format!("narrow-{number}")
 }
 
-/// Returns the name of a token of the hostile client that is revoked or expires.
+/// Returns the name of one of the hostile client's short-lived tokens, which are revoked or expire.
 pub(super) fn short_lived_name(number: u64) -> String {
     format!("short-lived-{number}")
 }
@@ -163,7 +165,7 @@ pub(super) fn create_role() -> Request {
 }
 
 impl Holder {
-    /// Returns the token as policies, roles and identities.
+    /// Returns the token's specification in terms of policies, roles and identities.
     pub(super) fn spec(&self, name: &str) -> TokenSpec {
         let mut grants = Grants::default();
         match self {
@@ -182,7 +184,7 @@ impl Holder {
         TokenSpec { accessor: accessor(name), secret: secret(name), description, grants, ..TokenSpec::default() }
     }
 
-    /// Returns the request that creates or replaces the token with rules of its own.
+    /// Returns a request that creates or replaces the token as a legacy token with inline rules.
     pub(super) fn set_legacy(&self, name: &str) -> Request {
         let read_all = |resource| rule(resource, Some(""), "read");
         let rules = match self {
@@ -192,7 +194,7 @@ impl Holder {
             Self::Service(name) => {
                 rule("service", Some(name), "write") + &read_all("service_prefix") + &read_all("node_prefix")
             }
-            // Without any `_prefix` rule, all names in a token's own rules would be prefixes.
+            // Without at least one `_prefix` rule, every name in a legacy token's rules would be treated as a prefix.
             Self::Policy(profile) => profile.text(false) + &rule("key_prefix", Some("unused/"), "deny"),
             Self::Role => MONITOR.text(false),
             Self::Replication => String::new(),

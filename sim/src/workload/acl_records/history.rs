@@ -1,4 +1,5 @@
-//! The versions of the tables that follow from the committed log, and the checker that compares every store with them.
+//! The history of the ACL tables according to the committed log, and the checker that compares every store with that
+//! history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,22 +15,22 @@ use crate::event_log::name;
 use crate::kernel::World;
 use crate::{require, violation};
 
-/// The tables after a log entry.
+/// The state of the ACL tables after a log entry.
 #[derive(Debug, Default)]
 pub(super) struct Version {
     index: Index,
     pub(super) tables: Tables,
-    /// The client's change in the entry, with its outcome.
+    /// The client's change in that log entry, and its outcome.
     pub(super) cause: Option<(Change, Outcome)>,
 }
 
 #[derive(Debug)]
 pub(super) struct History {
-    /// All versions. The first one has the initial tables.
+    /// All versions, starting with the initial tables.
     pub(super) versions: Vec<Version>,
-    /// The valid changes that clients have sent, as they must enter the log.
+    /// The valid changes that clients have sent. Each change is in normalized form, as it must appear in the log.
     pub(super) sent: Vec<Change>,
-    /// The indexes that the operator has written into reset files.
+    /// The indexes that the operator has written to reset files.
     pub(super) reset_indexes: BTreeSet<Index>,
     /// The number of commands that were applied.
     applied: usize,
@@ -63,7 +64,7 @@ impl History {
         Ok(())
     }
 
-    /// Checks that the leader was right to propose a change.
+    /// Checks a change in the log: the leader must have been allowed to propose it.
     fn check_logged(&self, index: Index, change: &Change, stamp: acl::Stamp) -> CheckOutcome {
         require!(
             self.sent.iter().rev().any(|sent| sent == change),
@@ -75,7 +76,7 @@ impl History {
             stamp.reset_index == Index(0) || self.reset_indexes.contains(&stamp.reset_index),
             "acl/bootstrap-needs-reset-file",
             [Entry(index)],
-            "entry {index} repeats a bootstrap, but no reset file has contained the index {}",
+            "entry {index} repeats the ACL bootstrap, but no bootstrap reset file has contained the index {}",
             stamp.reset_index
         );
         if let Change::CreateToken(TokenSpec { expires: Some(expires), .. }) = change {
@@ -91,10 +92,10 @@ impl History {
     }
 }
 
-/// Compares the store of a server with the [`History`] whenever the store has advanced, or was loaded from the disk.
+/// Compares a server's store with the [`History`] whenever the store has advanced or was loaded from disk.
 #[derive(Debug, Default)]
 pub(super) struct StoredRecords {
-    /// The index at which each host was last compared.
+    /// For each host, the index at which its store was last compared with the history.
     compared: BTreeMap<usize, Index>,
 }
 
@@ -124,7 +125,7 @@ impl Checker for StoredRecords {
             tables.matches(&contents),
             "acl/records-match-log",
             [Host(host), Snapshot],
-            "at index {index}, after {cause:?}, {} has {:?}, expected {tables:?}",
+            "at index {index}, after {cause:?}, {} has the ACL records {:?}, expected {tables:?}",
             name(host),
             (&contents.tokens, &contents.policies, &contents.roles, contents.reset_index)
         );

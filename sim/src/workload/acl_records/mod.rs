@@ -1,8 +1,11 @@
-//! Administrators who bootstrap access control, reset the bootstrap, and change and read tokens, policies and roles.
+//! Simulates administrators who bootstrap access control, reset the bootstrap, and change and read tokens, policies and
+//! roles.
 //!
-//! Every reply and every store is compared with a model that follows the committed log.
+//! Every reply and every store is compared with a model that is built from the committed log.
 
+mod direct;
 mod history;
+mod permissions;
 mod requests;
 mod tables;
 mod validation;
@@ -28,14 +31,18 @@ use crate::require;
 use crate::stats::{Counts, counts};
 use history::{History, StoredRecords, Version};
 use requests::Requests;
-use tables::{BOOTSTRAPPED, NO_SUCH_RECORD, Outcome};
+use tables::is_outcome;
 
 pub(super) const KIND: Kind = Kind {
     key: "acl_records",
     draw: |rng, _| json(&Settings::draw(rng)),
     build: |_, settings| {
+        let settings: Settings = read(settings)?;
+        if let Some(settings) = settings.permissions {
+            return Ok(Box::new(permissions::Permissions::new(settings)));
+        }
         Ok(Box::new(Administrators {
-            settings: read(settings)?,
+            settings,
             rng: Rng::seeded(0),
             open: BTreeMap::new(),
             confirmed: 0,
@@ -48,10 +55,11 @@ pub(super) const KIND: Kind = Kind {
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The time between two rounds of bootstraps. It is longer than a call, so that no earlier round uses up a new reset file.
+/// The interval between two rounds of bootstraps. The interval exceeds the call timeout, so that a call from an earlier
+/// round cannot consume a new reset file.
 const BOOTSTRAP_PAUSE: Duration = Duration::from_secs(3);
 
-/// The file by which an operator allows another bootstrap.
+/// The file that an operator creates to allow another bootstrap.
 const RESET_FILE: &str = "acl-bootstrap-reset";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -60,49 +68,63 @@ struct Settings {
     pause_ms: u64,
     /// Whether the default policy is to deny.
     denies: bool,
-    /// Whether the configuration names a management token. Otherwise, a bootstrap creates the first one.
+    /// Whether the configuration includes a management token. Otherwise, a bootstrap creates the first management
+    /// token.
     has_initial_token: bool,
     /// Whether the agents use the settings and errors of Consul 1.10.
     refuses_openly: bool,
+    /// The settings for [`permissions`]. If they are present, that workload replaces the administrators.
+    #[serde(default)]
+    permissions: Option<permissions::Settings>,
+    /// The number of commands to apply to separate stores. See [`direct`].
+    #[serde(default)]
+    direct_commands: u32,
 }
 
 impl Settings {
     fn draw(rng: &mut Rng) -> Self {
         let pause_ms = *rng.pick(&[100, 300, 800]);
-        Self { pause_ms, denies: rng.one_in(2), has_initial_token: rng.one_in(3), refuses_openly: rng.one_in(2) }
+        Self {
+            pause_ms,
+            denies: rng.one_in(2),
+            has_initial_token: rng.one_in(3),
+            refuses_openly: rng.one_in(2),
+            permissions: rng.one_in(2).then(|| permissions::Settings::draw(rng)),
+            direct_commands: 250,
+        }
     }
 }
 
 counts! {
-    /// Replies that were judged.
+    /// Counts of the replies that were checked.
     Done {
         /// Changes that took effect.
         changed: "changes",
-        /// Changes that were refused before they entered the log.
+        /// Changes that were rejected before they entered the log.
         invalid: "invalid",
-        /// Changes that the tables did not allow.
+        /// Changes that conflicted with the existing records.
         conflicts: "conflicts",
-        /// Queries.
+        /// Read queries.
         reads: "reads",
         /// Bootstraps that a reset file allowed.
         resets: "bootstrap resets",
-        /// Bootstraps that were refused.
+        /// Bootstraps that were rejected.
         late_bootstraps: "late bootstraps",
     }
 }
 
-/// The expectation for the reply to an open call.
+/// The expected reply to an open call.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "only a few calls are open at a time")]
 enum Expected {
-    /// The outcome of a version from the position `first` on. `has_reset_file` is set for the only bootstrap of its round, if every
-    /// server has a valid reset file.
+    /// A change. The reply must match the change's outcome in version `first` of the history, or in a later version.
+    /// `has_reset_file` is true if the call is the only bootstrap of its round and every server has a valid reset file.
     Change {
         change: Change,
         first: usize,
         has_reset_file: bool,
     },
-    /// The result in a version from the position `first` on.
+    /// A query. The reply must match the query's result in version `first` of the history, or in a later version.
     Query {
         query: Query,
         first: usize,
@@ -115,15 +137,15 @@ struct Administrators {
     settings: Settings,
     rng: Rng,
     open: BTreeMap<CallId, Expected>,
-    /// The position of the newest version that a client has seen.
+    /// The position of the newest history version that a client has seen.
     confirmed: usize,
     last_bootstrap: Instant,
-    /// The leader that has accepted a reset file in the last round of bootstraps.
+    /// The leader that accepted a reset file in the last round of bootstraps.
     used_file: Option<usize>,
     counts: Done,
 }
 
-/// Returns whether an error is about the request or its token, and not about the availability of the cluster.
+/// Returns whether an error is caused by the request or its token, rather than by the availability of the cluster.
 const fn is_about_request(error: &Error) -> bool {
     matches!(
         error,
@@ -140,18 +162,8 @@ const fn is_about_request(error: &Error) -> bool {
     )
 }
 
-fn is_outcome(reply: &Reply, outcome: &Outcome) -> bool {
-    match (reply, outcome) {
-        (Ok(Response::AclRecords(read)), Ok(Some(records))) => read.value == *records,
-        (Ok(Response::Done(true)), Ok(None)) => true,
-        (Err(Error::NoSuchAclRecord), Err(part)) => *part == NO_SUCH_RECORD,
-        (Err(Error::Bootstrapped { .. }), Err(part)) => *part == BOOTSTRAPPED,
-        (Err(Error::Invalid(why)), Err(part)) => why.contains(part),
-        _ => false,
-    }
-}
-
-/// Returns whether a query may return `actual` for the `stored` records. A token may expire before the leader removes it.
+/// Returns whether `actual` is a valid query result for the `stored` records. The result may omit an expired token even
+/// if the leader has not removed that token yet.
 fn is_result(actual: &Records, stored: Records) -> bool {
     match (actual, stored) {
         (Records::Tokens(actual), Records::Tokens(mut stored)) => {
@@ -184,7 +196,7 @@ impl Administrators {
         self.send(world, ask, Expected::Change { change, first, has_reset_file });
     }
 
-    /// Draws a value for the latest tables.
+    /// Runs `draw` with a request generator that is based on the latest tables.
     fn draw<T>(&mut self, world: &World, draw: impl FnOnce(&mut Requests<'_>) -> T) -> T {
         let history = world.record.shared.lock::<History>();
         let time_of_day = Duration::from_secs(world.hosts[0].wall_s) + world.now().since(Instant::ZERO);
@@ -209,11 +221,18 @@ impl Administrators {
         }
     }
 
-    /// Sends one or two bootstraps. Before that, the operator may write the right or a wrong index into the reset files.
+    /// Sends one or two bootstrap requests. Beforehand, the operator may write a correct or an incorrect index to the
+    /// reset files.
     fn send_bootstraps(&mut self, world: &mut World, reset_index: Index) -> CheckOutcome {
         if let Some(host) = self.used_file.take().filter(|_| world.is_calm_since(self.last_bootstrap)) {
             let is_removed = world.hosts[host].disk.contents(RESET_FILE).is_none();
-            require!(is_removed, "acl/reset-file-removed", [Host(host)], "{} kept a reset file after use", name(host));
+            require!(
+                is_removed,
+                "acl/reset-file-removed",
+                [Host(host)],
+                "{} did not delete the ACL bootstrap reset file after using it",
+                name(host)
+            );
         }
         self.last_bootstrap = world.now();
         let written = *self.rng.pick(&[None, Some(reset_index), Some(reset_index), Some(Index(1))]);
@@ -232,11 +251,12 @@ impl Administrators {
         Ok(())
     }
 
-    /// Judges the reply to a change that was sent when the history had `first` versions.
-    fn judge_change(&mut self, history: &History, change: &Change, first: usize, reply: &Reply) -> CheckOutcome {
+    /// Checks the reply to a change. `first` is the number of versions that the history had when the change was sent.
+    fn check_change(&mut self, history: &History, change: &Change, first: usize, reply: &Reply) -> CheckOutcome {
         let flaws = validation::flaws(change);
         if let Err(Error::Invalid(why)) = reply {
-            // The log shows whether an accepted time was valid by the leader's clock. Only `Duration::ZERO` is never valid.
+            // The validity of an expiration time depends on the leader's clock, so accepted times are checked in the
+            // log. Only `Duration::ZERO` is always invalid.
             let depends_on_clock = matches!(change, Change::CreateToken(TokenSpec { expires: Some(_), .. }));
             if flaws.iter().any(|part| why.contains(part)) || depends_on_clock && why.starts_with("ExpirationTime") {
                 self.counts.invalid += 1;
@@ -263,21 +283,21 @@ impl Administrators {
         Ok(())
     }
 
-    /// Judges the refusal of a bootstrap, which usually does not enter the log.
-    fn judge_late_bootstrap(&mut self, history: &History, first: usize, error: &Error) -> CheckOutcome {
+    /// Checks that the rejection of a bootstrap was justified. A rejected bootstrap usually does not enter the log.
+    fn check_late_bootstrap(&mut self, history: &History, first: usize, error: &Error) -> CheckOutcome {
         let is_justified = match error {
             Error::Bootstrapped { reset_index } => {
-                // The leader may not have applied the entry that was the newest when the call began.
+                // The leader may not yet have applied the newest entry when the call began.
                 let previous = history.versions[..first]
                     .iter()
                     .rposition(|version| version.tables.reset_index != history.versions[first - 1].tables.reset_index);
                 let mut recent = history.versions[previous.unwrap_or_default()..].iter();
                 *reset_index > Index(0) && recent.any(|version| version.tables.reset_index == *reset_index)
             }
-            // The reset file has another index.
+            // The reset file has the wrong index.
             _ => !history.reset_indexes.is_empty(),
         };
-        require!(is_justified, "acl/bootstrap-allowed", [], "a bootstrap was wrongly rejected: {error}");
+        require!(is_justified, "acl/bootstrap-allowed", [], "an ACL bootstrap request was wrongly rejected: {error}");
         self.counts.late_bootstraps += 1;
         Ok(())
     }
@@ -304,10 +324,10 @@ impl Workload for Administrators {
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
         self.rng = world.rng("acl_records", 0);
         world.record.keep_commands();
-        // The kernel's model of tokens knows only valid changes, and no bootstrap.
+        // The kernel's token model supports neither invalid changes nor bootstraps.
         world.record.model.ignores_tokens = true;
         world.set_timer(Duration::ZERO, 0);
-        Ok(())
+        direct::run(world.rng("acl tables", 0), self.settings.direct_commands)
     }
 
     fn handle_timer(&mut self, world: &mut World, _: u64) -> CheckOutcome {
@@ -324,7 +344,7 @@ impl Workload for Administrators {
         if root.is_none() && !self.settings.has_initial_token || world.now() >= self.last_bootstrap + BOOTSTRAP_PAUSE {
             return self.send_bootstraps(world, reset_index);
         }
-        // With an older active protocol version, the leader drops the fields that this version lacks.
+        // With an older active protocol version, the leader would drop the fields that the version lacks.
         if root.is_some() && world.agents().any(|(_, agent)| agent.store().protocol() == Protocol::NEWEST) {
             (0..*self.rng.pick(&[1, 1, 3])).for_each(|_| self.send_request(world));
         }
@@ -346,12 +366,12 @@ impl Workload for Administrators {
                     !has_reset_file || !world.is_calm_since(call.invoked),
                     "acl/bootstrap-allowed",
                     [],
-                    "a bootstrap failed although every server had a valid reset file: {error}"
+                    "an ACL bootstrap request failed, although every server had a valid bootstrap reset file: {error}"
                 );
-                self.judge_late_bootstrap(&history, first, error)?;
+                self.check_late_bootstrap(&history, first, error)?;
             }
             (Expected::Change { change, first, has_reset_file }, _) => {
-                self.judge_change(&history, &change, first, &reply)?;
+                self.check_change(&history, &change, first, &reply)?;
                 if has_reset_file && reply.is_ok() {
                     self.used_file = world.leader();
                     self.counts.resets += 1;
@@ -386,7 +406,7 @@ impl Workload for Administrators {
         Ok(())
     }
 
-    /// Short-lived tokens expire after the clients have stopped.
+    /// Allows time for short-lived tokens to expire after the clients have stopped.
     fn time_to_finish(&self, _: &World) -> Duration {
         Duration::from_secs(10)
     }

@@ -1,4 +1,5 @@
-//! Draws changes and queries of tokens, policies and roles. Each field is drawn independently, and is sometimes invalid.
+//! Generates changes and queries of tokens, policies and roles. Each field is chosen independently, and is sometimes
+//! invalid.
 
 use lictor_core::api::Error;
 use lictor_core::api::acl::{
@@ -13,22 +14,22 @@ use super::tables::Tables;
 use super::validation::{DATACENTER, INVALID_RULES, LIFETIME};
 use crate::kernel::rng::RngExt as _;
 
-/// The number of tokens above which clients mostly delete them.
-const MOST_TOKENS: usize = 7;
+/// The limit on the number of tokens. If there are more, clients delete tokens instead of creating them.
+const MAX_TOKENS: usize = 7;
 
 pub(super) struct Requests<'a> {
     pub(super) rng: &'a mut Rng,
     /// The latest tables. Another client may change them before the request arrives.
     pub(super) tables: &'a Tables,
-    /// The time of day of the agents, unless a fault has changed their clocks.
+    /// The agents' wall-clock time, unless a fault has changed their clocks.
     pub(super) time_of_day: Duration,
 }
 
 impl<'a> Requests<'a> {
-    /// Draws a change other than a bootstrap.
+    /// Generates a change other than a bootstrap.
     pub(super) fn change(&mut self) -> Change {
         match self.rng.below(20) {
-            0..7 if self.tables.tokens.len() > MOST_TOKENS => Change::DeleteToken(self.accessor()),
+            0..7 if self.tables.tokens.len() > MAX_TOKENS => Change::DeleteToken(self.accessor()),
             0..6 => Change::CreateToken(self.new_token()),
             6 => Change::CloneToken { accessor: self.accessor(), description: self.description() },
             7..10 => Change::UpdateToken(self.updated_token()),
@@ -55,7 +56,7 @@ impl<'a> Requests<'a> {
         }
     }
 
-    /// Draws an invalid request of the legacy API, with its error.
+    /// Generates an invalid request to the legacy API, and returns it with the expected error.
     pub(super) fn invalid_legacy(&mut self) -> (Request, Error) {
         let set = |id: &str, kind: &str| {
             Request::Set(NewToken { id: id.to_owned(), kind: kind.to_owned(), ..NewToken::default() })
@@ -67,7 +68,7 @@ impl<'a> Requests<'a> {
         }
     }
 
-    /// Draws the secret of a new token.
+    /// Generates the secret of a new token.
     pub(super) fn secret(&mut self) -> String {
         match self.rng.below(20) {
             0 => "no UUID".to_owned(),
@@ -77,7 +78,7 @@ impl<'a> Requests<'a> {
         }
     }
 
-    /// Draws an ID for a new token. Some IDs are reserved, or are the secret or the accessor of another token.
+    /// Generates an ID for a new token. Some IDs are reserved, or collide with another token's secret or accessor.
     fn new_id(&mut self) -> Uuid {
         match self.rng.below(12) {
             0 | 1 => Uuid::from_u128(*self.rng.pick(&[0xff, 0x100])),
@@ -91,13 +92,13 @@ impl<'a> Requests<'a> {
         self.rng.one_in(15)
     }
 
-    /// Draws one of the items, or rarely none.
+    /// Picks a random item, or occasionally returns `None`.
     fn one_of<T: Copy>(&mut self, items: impl Iterator<Item = T>) -> Option<T> {
         let items: Vec<T> = items.collect();
         (!items.is_empty() && !self.is_rare()).then(|| *self.rng.pick(&items))
     }
 
-    /// Draws a token other than the one that clients use.
+    /// Picks a random token other than the management token that the clients use.
     fn token(&mut self) -> Option<&'a Token> {
         let tables = self.tables;
         self.one_of(tables.tokens.values().filter(|token| Some(&token.id) != tables.root.as_ref()))
@@ -115,12 +116,12 @@ impl<'a> Requests<'a> {
         self.one_of(self.tables.roles.keys().copied()).unwrap_or_else(|| self.rng.uuid())
     }
 
-    /// Draws a link by ID, or by the record's name in another case.
+    /// Generates a link to a record, either by ID or by the record's name in uppercase.
     fn link(&mut self, id: Uuid, name: Option<&String>) -> Link {
         if self.rng.one_in(2) {
             return id.into();
         }
-        // The record may have had the fallback name before it was renamed.
+        // The fallback name may be one that the record had before it was renamed.
         Link { id: Uuid::nil(), name: name.map_or_else(|| self.name(10), |name| name.to_uppercase()) }
     }
 
@@ -134,7 +135,7 @@ impl<'a> Requests<'a> {
         self.link(id, self.tables.roles.get(&id).map(|role| &role.name))
     }
 
-    /// Draws the name of a record or an identity. There are few, so that they collide.
+    /// Generates the name of a record or an identity. The set of names is small, so that they collide.
     fn name(&mut self, longest: usize) -> String {
         match self.rng.below(40) {
             0 => (*self.rng.pick(&["", "a b", "é"])).to_owned(),
@@ -213,7 +214,7 @@ impl<'a> Requests<'a> {
         };
         let syntax = *self.rng.pick(&[Syntax::POLICY, Syntax::POLICY_LAST_WINS]);
         let rules = RuleSet { text, syntax, datacenters: self.datacenters() };
-        // The store must ignore the indexes of a request.
+        // Use the built-in policy's indexes, because the store must ignore the indexes in a request.
         Policy { id, name: self.name(128), description: self.description(), rules, ..Policy::global_management() }
     }
 

@@ -1,4 +1,4 @@
-//! A model of the tables of tokens, policies and roles.
+//! A reference model of the ACL tables, which hold the tokens, policies and roles.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use lictor_core::api::acl::{
     ANONYMOUS, Change, GLOBAL_MANAGEMENT, Grants, Kind, Link, Policy, Query, Records, Role, Syntax, Token,
     TokenDetails, TokenSpec,
 };
+use lictor_core::api::{Error, Reply, Response};
 use lictor_core::id::Index;
 use lictor_core::store::Contents;
 use lictor_core::store::acl::Stamp;
@@ -15,25 +16,37 @@ use uuid::Uuid;
 
 use super::validation::distinct;
 
-/// The result of a change: the record that it wrote, if any, or a part of its error.
+/// The result of a change. `Ok` holds the written record, if any. `Err` holds a substring of the error message.
 pub(super) type Outcome = Result<Option<Records>, &'static str>;
 
-/// A part of the error of a bootstrap that comes too late.
+/// A substring of the error message that rejects a repeated bootstrap.
 pub(super) const BOOTSTRAPPED: &str = "bootstrap no longer allowed";
 
-/// The outcome that stands for `Error::NoSuchAclRecord`.
+/// The outcome that represents `Error::NoSuchAclRecord`.
 pub(super) const NO_SUCH_RECORD: &str = "no such record";
+
+/// Returns whether a reply reports the outcome.
+pub(super) fn is_outcome(reply: &Reply, outcome: &Outcome) -> bool {
+    match (reply, outcome) {
+        (Ok(Response::AclRecords(read)), Ok(Some(records))) => read.value == *records,
+        (Ok(Response::Done(true)), Ok(None)) => true,
+        (Err(Error::NoSuchAclRecord), Err(part)) => *part == NO_SUCH_RECORD,
+        (Err(Error::Bootstrapped { .. }), Err(part)) => *part == BOOTSTRAPPED,
+        (Err(Error::Invalid(why)), Err(part)) => why.contains(part),
+        _ => false,
+    }
+}
 
 #[derive(Clone, Debug)]
 pub(super) struct Tables {
-    /// The tokens by secret.
+    /// The tokens, keyed by secret.
     pub(super) tokens: BTreeMap<String, Token>,
     /// The policies, including the built-in one.
     pub(super) policies: BTreeMap<Uuid, Policy>,
     pub(super) roles: BTreeMap<Uuid, Role>,
-    /// The index of the last bootstrap, or of the configured management token.
+    /// The index of the last bootstrap, or the index at which the configured management token was created.
     pub(super) reset_index: Index,
-    /// The secret of the first management token. Clients use it, and never change it.
+    /// The secret of the first management token. Clients use this token and never change it.
     pub(super) root: Option<String>,
 }
 
@@ -44,7 +57,7 @@ impl Default for Tables {
     }
 }
 
-/// Fails with `error` if `is_wrong`.
+/// Returns `Err(error)` if `is_wrong` is true.
 const fn refuse_if(is_wrong: bool, error: &'static str) -> Result<(), &'static str> {
     if is_wrong { Err(error) } else { Ok(()) }
 }
@@ -54,10 +67,10 @@ struct Names<'a>(Vec<(Uuid, &'a String)>);
 
 impl Names<'_> {
     fn find(&self, link: &Link) -> Option<Uuid> {
-        let is_meant = |(id, name): &&(Uuid, &String)| {
+        let is_match = |(id, name): &&(Uuid, &String)| {
             if link.id.is_nil() { name.to_lowercase() == link.name.to_lowercase() } else { *id == link.id }
         };
-        self.0.iter().find(is_meant).map(|(id, _)| *id)
+        self.0.iter().find(is_match).map(|(id, _)| *id)
     }
 
     fn stored(&self, links: &[Link]) -> Result<Vec<Link>, &'static str> {
@@ -71,7 +84,7 @@ impl Names<'_> {
         found.map(|(id, name)| Link { id: *id, name: (*name).clone() }).collect()
     }
 
-    /// Returns the ID under which a record is written, unless the record is gone or its name is taken.
+    /// Returns the ID under which a record will be written. Fails if the record no longer exists or its name is taken.
     fn claim(&self, given: Uuid, fresh: Uuid, name: &str) -> Result<Uuid, &'static str> {
         let id = if given.is_nil() { fresh } else { self.find(&given.into()).ok_or("cannot find")? };
         let holder = self.find(&Link { id: Uuid::nil(), name: name.to_owned() });
@@ -116,7 +129,7 @@ impl Tables {
     }
 
     /// Stores a token, and returns it as clients see it.
-    fn write_token(&mut self, index: Index, token: Token) -> Records {
+    pub(super) fn write_token(&mut self, index: Index, token: Token) -> Records {
         let create_index = self.tokens.get(&token.id).map_or(index, |before| before.create_index);
         let token = Token { create_index, modify_index: index, ..token };
         let shown = self.shown_token(&token);
@@ -124,7 +137,7 @@ impl Tables {
         Records::Tokens(vec![shown])
     }
 
-    /// Creates a token of the leader's configuration, unless it exists.
+    /// Creates a token from the leader's configuration, unless the token already exists.
     pub(super) fn provide(&mut self, index: Index, token: Token) {
         if self.tokens.contains_key(&token.id) {
             return;
@@ -226,7 +239,7 @@ impl Tables {
 
     fn set_policy(&mut self, index: Index, mut policy: Policy, stamp: Stamp) -> Result<Records, &'static str> {
         let before = self.policies.get(&policy.id);
-        // Rules that a client writes back unchanged keep their meaning.
+        // If a client writes rules back unchanged, the rules keep their original syntax and therefore their meaning.
         if before.is_some_and(|before| before.rules.text == policy.rules.text && before.rules.syntax == Syntax::POLICY)
         {
             policy.rules.syntax = Syntax::POLICY;
@@ -242,7 +255,7 @@ impl Tables {
         Ok(Records::Policies(vec![Arc::new(policy)]))
     }
 
-    /// Returns the result of a query with a management token.
+    /// Returns the result of a query that is sent with a management token.
     pub(super) fn query(&self, query: &Query) -> Records {
         let has = |links: &[Link], id: Option<Uuid>| id.is_none_or(|id| links.iter().any(|link| link.id == id));
         let tokens = self.tokens.values().map(|token| self.shown_token(token));

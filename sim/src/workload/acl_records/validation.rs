@@ -1,19 +1,21 @@
-//! A model of the checks that a change of a token, a policy or a role must pass before it enters the log.
+//! A model of the validation of changes to tokens, policies and roles. A change must pass validation before it enters
+//! the log.
 
 use lictor_core::api::acl::{Change, Grants, ServiceIdentity, TokenSpec};
 use lictor_core::time::Duration;
 use uuid::Uuid;
 
-/// The shortest and the longest lifetime of a token.
+/// The minimum and maximum lifetime of a token.
 pub(super) const LIFETIME: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(24 * 3_600));
 
-/// The only rules that clients send and that cannot be parsed.
+/// Rules that cannot be parsed. Clients send no other unparsable rules.
 pub(super) const INVALID_RULES: &str = "key \"\" { policy = \"maybe\" }";
 
-/// The only datacenter.
+/// The name of the only datacenter.
 pub(super) const DATACENTER: &str = "dc1";
 
-/// Returns the flaws of a change that do not depend on the tables, each as a part of its error.
+/// Returns a substring of the expected error for each defect in a change. Considers only defects that do not depend on
+/// the tables.
 pub(super) fn flaws(change: &Change) -> Vec<&'static str> {
     let checks = match change {
         Change::Bootstrap { secret } => of_secret(secret),
@@ -33,7 +35,7 @@ pub(super) fn flaws(change: &Change) -> Vec<&'static str> {
     checks.into_iter().filter_map(|(is_flawed, error)| is_flawed.then_some(error)).collect()
 }
 
-/// Conditions, each with a part of the error that it causes.
+/// A list of failure conditions, each with a substring of the error that it causes.
 type Checks = Vec<(bool, &'static str)>;
 
 fn is_reserved(id: Uuid) -> bool {
@@ -77,7 +79,7 @@ fn of_grants(Grants { services, nodes, .. }: &Grants, is_local: bool) -> Checks 
     ]
 }
 
-/// Returns the items without repetitions, in the order of their first occurrence.
+/// Removes duplicates, keeping the first occurrence of each item.
 pub(super) fn distinct<T: PartialEq>(items: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut kept = Vec::new();
     for item in items {
@@ -88,7 +90,8 @@ pub(super) fn distinct<T: PartialEq>(items: impl IntoIterator<Item = T>) -> Vec<
     kept
 }
 
-/// Returns a valid change as it must enter the log: with one identity for each service and node, and a named datacenter.
+/// Converts a valid change to the normalized form that must appear in the log. That form has one identity per service
+/// and per node, and an explicit datacenter.
 pub(super) fn normalized(mut change: Change) -> Change {
     if let Change::CreateToken(TokenSpec { local_to: Some(datacenter), .. }) = &mut change {
         DATACENTER.clone_into(datacenter);

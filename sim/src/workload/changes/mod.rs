@@ -1,7 +1,10 @@
-//! Readers that mirror keys and services through change streams, while one writer changes that data. With access control, each
-//! reader has a narrow token whose rules change. The readers go on after the writer stops, and must then converge.
+//! Simulates readers that mirror keys and services through change streams, while one writer changes that data. With
+//! access control, each reader has a narrowly scoped token whose rules change. The readers keep running after the
+//! writer stops, and must then converge.
 
 mod reader;
+mod resumer;
+mod selections;
 mod transport;
 mod writes;
 
@@ -10,6 +13,7 @@ use lictor_core::id::CallId;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 use reader::Reader;
+use resumer::Resumer;
 use serde::{Deserialize, Serialize};
 
 use super::{Kind, Workload, json, read};
@@ -19,46 +23,55 @@ use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::stats::{Counts, counts};
 
-/// Kind of this workload.
+/// The registry entry of this workload.
 pub(super) const KIND: Kind = Kind {
     key: "changes",
     draw: |rng, _| json(&ChangesPlan::draw(rng)),
     build: |_, settings| Ok(Box::new(Changes::new(read(settings)?))),
 };
 
-/// Timeout of a write.
+/// The timeout of a write.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time after which a write with an unknown outcome has no effect any more.
+/// The maximum delay before a write with an unknown outcome takes effect.
 const LATE_EFFECT: Duration = Duration::from_secs(20);
 
-/// Time in which a reader gives up a silent agent, waits for its longest backoff and resumes, several times over.
+/// The time limit for a reader to resume its stream. The limit allows for several attempts, even if each one times out
+/// on an unresponsive agent and then waits for the longest backoff.
 const RESUME_WITHIN: Duration = Duration::from_secs(120);
 
-/// Interval at which tokens are created and changed.
+/// The interval at which tokens are created and changed.
 const TOKENS_EVERY: Duration = Duration::from_millis(500);
 
-/// Timers other than those of the readers, which use their numbers.
+/// The ID of the writer's timer. The readers use their numbers as timer IDs.
 const WRITE: u64 = u64::MAX;
 const TOKENS: u64 = u64::MAX - 1;
+const RESUME: u64 = u64::MAX - 2;
 
-/// Settings of the workload.
+/// The settings of the change stream workload.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct ChangesPlan {
     readers: Vec<ReaderPlan>,
-    /// Range of the pause between two writes.
+    /// The range of the pause between two writes.
     change_ms: (u64, u64),
+    /// Whether most writes change services. Such writes quickly fill the servers' journals of recent changes.
+    #[serde(default)]
+    prefers_services: bool,
+    /// Whether another client resumes streams from old, foreign and future positions.
+    #[serde(default)]
+    resumes: bool,
 }
 
-/// Settings of one reader.
+/// The settings of one reader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct ReaderPlan {
     selectors: Selectors,
     is_stale: bool,
     heartbeat_ms: u64,
-    /// Share of the agent's writes to the connection in the middle of which the connection breaks.
+    /// The probability, in percent, that the connection breaks when the agent writes to it.
     breaks_percent: u64,
-    /// Share of those writes that block for up to three seconds, as with a slow reader.
+    /// The probability, in percent, that the agent's write to the connection blocks for up to three seconds. This
+    /// simulates a slow reader.
     stalls_percent: u64,
 }
 
@@ -72,38 +85,40 @@ impl ChangesPlan {
             breaks_percent: *rng.pick(&[0, 0, 2, 10]),
             stalls_percent: *rng.pick(&[0, 0, 5]),
         });
-        Self { readers: readers.collect(), change_ms: (0, change) }
+        let readers = readers.collect();
+        Self { readers, change_ms: (0, change), prefers_services: change == 40 && rng.one_in(2), resumes: true }
     }
 }
 
 counts! {
-    /// What the readers received.
+    /// Counts of the updates that the readers received.
     Followed {
-        /// Updates that change the previous state.
+        /// Incremental updates.
         changes: "changes",
         /// Changes that a client agent delivered.
         at_clients: "at client agents",
         /// Changes that may combine several writes.
         merged: "merged",
-        /// Changes of several keys by one write.
+        /// Changes to several keys that were made by one write.
         transactions: "transactions",
         /// Changes that delete keys.
         deletions: "deletions",
-        /// Changes of services.
+        /// Changes to services.
         services: "of services",
-        /// Updates that replace the previous state.
+        /// Updates that replace the reader's whole state.
         resets: "resets",
         /// Connections that failed.
         failures: "reconnects",
     }
 }
 
-/// The readers, the writer and the administrator of the readers' tokens.
+/// The change stream workload, which runs the readers and the writer, and manages the readers' tokens.
 #[derive(Debug)]
 struct Changes {
     plan: ChangesPlan,
     rng: Rng,
     readers: Vec<Reader>,
+    resumer: Resumer,
     versions: Versions,
     /// The number of writes so far.
     serial: u64,
@@ -115,7 +130,8 @@ fn secret(reader: usize) -> String {
 
 impl Changes {
     fn new(plan: ChangesPlan) -> Self {
-        Self { plan, rng: Rng::seeded(0), readers: Vec::new(), versions: Versions::new(), serial: 0 }
+        let resumer = Resumer::new(Rng::seeded(0), 0);
+        Self { plan, rng: Rng::seeded(0), readers: Vec::new(), resumer, versions: Versions::new(), serial: 0 }
     }
 
     fn send(&mut self, world: &mut World, ask: Ask) {
@@ -123,12 +139,12 @@ impl Changes {
         world.ask(host, ask.by(self.readers.len()).within(TIMEOUT));
     }
 
-    /// Creates each token that is missing, for example after a restore, and sometimes changes the rules of one.
+    /// Creates any missing reader tokens, for example after a restore, and occasionally changes a token's rules.
     fn set_tokens(&mut self, world: &mut World) {
         for number in 0..self.readers.len() {
             let exists = self.readers[number].judge.permissions(self.versions.latest()).is_some();
             if !exists || world.has_clients() && self.rng.one_in(10) {
-                // The name tells the checker which permissions the token has.
+                // The checker derives the token's permissions from the token's name.
                 let choice = self.rng.below(PERMISSIONS.len() as u64) as usize;
                 let (name, rules) = (choice.to_string(), PERMISSIONS[choice].rules());
                 let token = NewToken { id: secret(number), name, kind: "client".to_owned(), rules };
@@ -152,6 +168,10 @@ impl Workload for Changes {
             world.set_timer(Duration::from_millis(self.rng.between(1, 3_000)), number as u64);
         }
         world.set_timer(Duration::from_millis(1), WRITE);
+        self.resumer = Resumer::new(world.rng("change resumer", 0), self.readers.len() + 1);
+        if self.plan.resumes {
+            world.set_timer(Duration::from_secs(1), RESUME);
+        }
         if has_tokens {
             world.set_timer(TOKENS_EVERY, TOKENS);
         }
@@ -161,10 +181,14 @@ impl Workload for Changes {
     fn handle_timer(&mut self, world: &mut World, timer: u64) -> CheckOutcome {
         self.versions.follow(world);
         match timer {
-            WRITE if !world.has_clients() => {}
+            WRITE | RESUME if !world.has_clients() => {}
+            RESUME => {
+                let pause = self.resumer.advance(world, &self.versions)?;
+                world.set_timer(pause, RESUME);
+            }
             WRITE => {
                 self.serial += 1;
-                let request = writes::draw(&mut self.rng, self.serial);
+                let request = writes::draw(&mut self.rng, self.serial, self.plan.prefers_services);
                 self.send(world, Ask::new(request));
                 let (low, high) = self.plan.change_ms;
                 world.set_timer(self.rng.micros((low * 1_000 + 1, high * 1_000 + 1)), WRITE);
@@ -179,8 +203,11 @@ impl Workload for Changes {
     }
 
     fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
-        let Some(reader) = self.readers.get_mut(call.client) else { return Ok(()) };
         self.versions.follow(world);
+        if call.client > self.readers.len() {
+            return self.resumer.handle_answer(world, &self.versions, &call, &answer);
+        }
+        let Some(reader) = self.readers.get_mut(call.client) else { return Ok(()) };
         reader.handle_answer(world, id, answer);
         reader.advance(world, &self.versions)
     }
@@ -196,6 +223,10 @@ impl Workload for Changes {
 
     fn time_to_converge(&self, world: &World) -> Duration {
         world.settling_time() + world.time_to_see_all() + LATE_EFFECT + RESUME_WITHIN
+    }
+
+    fn check_end(&mut self, _: &mut World) -> CheckOutcome {
+        selections::check(&mut self.rng)
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {

@@ -1,4 +1,4 @@
-//! One reader: a mirror of the client library at one end of a connection, and the stream logic of `lictor-api` at the other.
+//! One change stream reader. It connects a `Mirror` from the client library to the stream logic of `lictor-api`.
 
 use std::fmt;
 use std::task::{Context, Poll, Waker};
@@ -22,7 +22,7 @@ use crate::kernel::{Answer, Ask, World};
 use crate::rest::translate;
 use crate::{require, violation};
 
-/// A pending call of [`Mirror::next`], which owns the mirror.
+/// A pending call to [`Mirror::next`]. The future owns the mirror.
 struct Next(BoxFuture<'static, (Mirror, lictor_client::Result<Update>)>);
 
 impl Next {
@@ -45,7 +45,7 @@ impl fmt::Debug for Next {
 struct Connection {
     host: usize,
     stream: ChangeStream,
-    /// The head of the response and its body, until the first reply.
+    /// The response body, and the channel for sending the response head. Both are held until the first reply arrives.
     head: Option<(oneshot::Sender<Head>, Body)>,
     chunks: mpsc::UnboundedSender<Result<Bytes, TransportError>>,
     call: Option<CallId>,
@@ -59,7 +59,7 @@ impl Connection {
     }
 }
 
-/// A reader. Its timers and its calls have its number.
+/// A change stream reader. Its number identifies its timers and calls.
 #[derive(Debug)]
 pub(super) struct Reader {
     number: usize,
@@ -67,7 +67,7 @@ pub(super) struct Reader {
     rng: Rng,
     turn: Shared,
     next: Next,
-    /// The end of the library's sleep for which a timer is set.
+    /// The wake-up time of the client library, if the library is sleeping. A timer is set for this time.
     wake_at: Option<Duration>,
     connection: Option<Connection>,
     pub(super) judge: Judge,
@@ -93,7 +93,7 @@ impl Reader {
         Self { number, plan, rng, turn, next, wake_at: None, connection: None, judge, counts: Followed::default() }
     }
 
-    /// Runs the library and the connection until both wait.
+    /// Runs the client library and the connection until neither can make progress.
     pub(super) fn advance(&mut self, world: &mut World, versions: &Versions) -> CheckOutcome {
         loop {
             self.poll_library(world, versions)?;
@@ -149,7 +149,8 @@ impl Reader {
             self.next = Next::new(mirror);
         }
         let wake_at = self.turn.lock().wake_at;
-        // An earlier timer polls the library again, which then asks for the later one.
+        // An earlier timer is enough. When that timer fires, the library is polled again and requests the later
+        // wake-up.
         let is_covered = |at: Duration| self.wake_at.is_some_and(|set| set <= at && Instant::ZERO + set > world.now());
         if let Some(at) = wake_at.filter(|at| !is_covered(*at)) {
             self.wake_at = Some(at);
@@ -176,7 +177,8 @@ impl Reader {
         }
     }
 
-    /// Passes the events of a reply to the library. Until the clients stop, the connection sometimes breaks or stalls.
+    /// Passes the events of a reply to the client library. Occasionally breaks or stalls the connection, unless the
+    /// clients have already stopped.
     pub(super) fn handle_answer(&mut self, world: &mut World, id: CallId, answer: Answer) {
         let Some(mut connection) = self.connection.take_if(|connection| connection.call == Some(id)) else { return };
         let Answer::Reply(reply) = answer else { return };
@@ -195,7 +197,7 @@ impl Reader {
             }
         };
         let first = bytes.split_to(self.rng.below(bytes.len() as u64 + 1) as usize);
-        // The library reports a closed connection itself.
+        // Ignore errors, because the library reports a closed connection itself.
         let _ = connection.chunks.unbounded_send(Ok(first));
         if world.has_clients() && self.rng.percent(self.plan.breaks_percent) {
             return;

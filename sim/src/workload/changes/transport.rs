@@ -1,4 +1,5 @@
-//! The transport of a reader's client library. The workload sets the clock, polls the library and answers its requests.
+//! The simulated transport for a reader's client library. The workload sets the clock, polls the library and answers
+//! its requests.
 
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,7 +10,7 @@ use futures_channel::oneshot;
 use lictor_client::transport::{Body, BoxFuture, TransportError};
 use lictor_core::time::Duration;
 
-/// The head of a response with its unread body, or the failure of the connection.
+/// A response whose body has not been read yet, or a connection error.
 pub(super) type Head = Result<http::Response<Body>, TransportError>;
 
 /// A request that the library has sent.
@@ -24,7 +25,7 @@ pub(super) struct Dial {
 #[derive(Debug, Default)]
 pub(super) struct Turn {
     pub(super) now: Duration,
-    /// The earliest end of a pending sleep.
+    /// The earliest time at which a pending sleep ends.
     pub(super) wake_at: Option<Duration>,
     pub(super) dial: Option<Dial>,
 }
@@ -39,7 +40,7 @@ impl Shared {
     }
 }
 
-/// The way to the agent on one host.
+/// A transport to the agent on one host.
 pub(super) struct Transport {
     pub(super) host: usize,
     pub(super) turn: Shared,

@@ -1,4 +1,4 @@
-//! The selectors of the readers, and the writes that change the selected data.
+//! Generates the readers' selectors, and the writes that change the selected data.
 
 use std::sync::Arc;
 
@@ -18,11 +18,12 @@ const KEYS: [&str; 9] =
 const PREFIXES: [&str; 5] = ["fed/", "fed/a/", "fed/a/2", "fed/b/", "fed/b/1"];
 const SERVICES: [&str; 2] = ["fed-web", "fed-db"];
 const NODES: [&str; 3] = ["ext-fed-a1", "ext-fed-a2", "ext-fed-b"];
-/// The IDs of instances. An instance moves to the other service when it is registered again under that name.
+/// The IDs of service instances. Registering an ID again under the other service name moves the instance to that
+/// service.
 const IDS: [&str; 2] = ["i1", "i2"];
 const NODE_CHECK: &str = "fed-node";
 
-/// Draws selectors, which may overlap. They are never empty.
+/// Generates a non-empty set of selectors, which may overlap.
 pub(super) fn draw_selectors(rng: &mut Rng) -> Selectors {
     let mut some = |names: &[&str], percent| -> Vec<String> {
         names.iter().filter(|_| rng.percent(percent)).map(|name| (*name).to_owned()).collect()
@@ -35,8 +36,11 @@ pub(super) fn draw_selectors(rng: &mut Rng) -> Selectors {
     selectors
 }
 
-/// Draws a write. `serial` makes its values unique.
-pub(super) fn draw(rng: &mut Rng, serial: u64) -> Request {
+/// Generates a write. `serial` makes its values unique. If `prefers_services` is true, most writes are registrations.
+pub(super) fn draw(rng: &mut Rng, serial: u64, prefers_services: bool) -> Request {
+    if prefers_services && !rng.one_in(4) {
+        return catalog::Request::Register(Box::new(draw_registration(rng, serial))).into();
+    }
     let (key, value) = (Bytes::from(*rng.pick(&KEYS)), Bytes::from(format!("value number {serial}")));
     match rng.below(20) {
         0..5 => kv::Request::Put { key, value, flags: rng.below(2), mode: PutMode::Set }.into(),
@@ -78,7 +82,8 @@ fn draw_service(rng: &mut Rng, serial: u64) -> Service {
     Service { node: node.to_owned(), id: id.to_owned(), name: name.to_owned(), port, ..Service::default() }
 }
 
-/// Draws an instance with its check, or a change of a node and its check that affects all instances on the node.
+/// Generates a registration of either a service instance and its check, or a node and a node check. A node check
+/// affects all instances on that node.
 fn draw_registration(rng: &mut Rng, serial: u64) -> Registration {
     let service = draw_service(rng, serial);
     let node =

@@ -1,8 +1,14 @@
-//! Clients that register health checks of every kind, and the targets that answer the runs of these checks.
+//! Simulates clients that register health checks of every kind, and the targets that those checks probe.
 //!
-//! The workload verifies that an agent keeps exactly the definitions that it has confirmed, across restarts and reloads, and
-//! refuses invalid ones. The checker `HealthChecks` verifies what the agent does with them.
+//! The workload verifies that an agent rejects invalid definitions. It also verifies that the agent keeps exactly the
+//! acknowledged definitions across restarts and reloads. The `HealthChecks` checker verifies how the agent runs the
+//! checks.
+//!
+//! At the end of a run, the workload also tests one agent's registrations without a cluster, where the outcome of every
+//! step is certain. See [`lifecycle`] and [`anti_entropy`].
 
+mod anti_entropy;
+mod lifecycle;
 mod requests;
 mod results;
 
@@ -51,25 +57,28 @@ pub(super) const KIND: Kind = Kind {
     },
 };
 
-/// The timer of the next call. All others deliver the result of a run.
+/// The ID of the timer for the next call. All other timers deliver the result of a check run.
 const NEXT_CALL: u64 = 0;
+/// How often each test without a cluster is run.
+const LONE_RUNS: usize = 3;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Settings {
     /// The longest pause between two calls.
     pause_ms: u64,
-    /// The share of runs that fail.
+    /// The percentage of check runs that fail.
     failure_percent: u64,
     /// The number of checks that an agent may run at the same time.
     parallel_runs: usize,
-    /// The interval of the search for critical services, and the shortest time for which they must be critical.
+    /// The interval at which agents look for critical services to deregister. This is also the minimum time that a
+    /// service must be critical before it is deregistered.
     reap_ms: u64,
-    /// The delay before a change of a check's output alone reaches the catalog.
+    /// How long an agent waits before syncing a check to the catalog, if only the check's output has changed.
     output_ms: u64,
-    /// The script checks that agents accept.
+    /// Which script checks the agents accept.
     scripts: Scripts,
-    /// The number of checks that an agent can have, if it is small. It has no effect with access control, whose workloads
-    /// need room for their own checks.
+    /// A low limit on the number of checks per agent, or `None` for the default. The limit is ignored if access control
+    /// is enabled, because the access control workloads need capacity for their checks.
     most_checks: Option<usize>,
 }
 
@@ -96,35 +105,37 @@ impl Settings {
 }
 
 counts! {
-    /// Calls of the clients, and runs of checks.
+    /// Counts of client calls and check runs.
     Calls {
         /// Requests that succeeded.
         done: "succeeded",
-        /// Invalid requests that were refused.
+        /// Invalid requests that were rejected.
         refused: "invalid",
         /// Reloads of the configuration files.
         reloads: "reloads",
-        /// Runs that began.
+        /// Check runs that started.
         runs: "runs",
-        /// Runs that an agent cancelled.
+        /// Check runs that an agent cancelled.
         cancelled: "cancelled",
         /// Services that were deregistered because they stayed critical.
         reaped: "reaped",
+        /// Tests of one agent's registrations without a cluster.
+        lone: "runs of a lone agent",
     }
 }
 
-/// What the clients know about one agent.
+/// The clients' model of one agent.
 #[derive(Debug, Default)]
 struct Host {
-    /// The open call. There is one at a time, so that their order is known.
+    /// The open call. Only one call is open at a time, so that the order of calls is known.
     open: Option<(CallId, Drawn)>,
-    /// The definitions that each check may have. `None` means that it is not registered.
+    /// The possible definitions of each check. A `None` in the set means that the check may not be registered at all.
     possible: BTreeMap<String, BTreeSet<Option<u64>>>,
-    /// Services that the agent has deregistered by itself.
+    /// The services that the agent has deregistered automatically.
     reaped: BTreeSet<String>,
 }
 
-/// The result of a run, on its way to the agent.
+/// The pending result of a check run. It has not been delivered to the agent yet.
 #[derive(Debug)]
 struct Report {
     host: usize,
@@ -137,7 +148,7 @@ struct Checks {
     settings: Settings,
     rng: Rng,
     hosts: Vec<Host>,
-    /// Reports by the number of their timer.
+    /// The pending results, keyed by timer ID.
     reports: BTreeMap<u64, Report>,
     last_timer: u64,
     calls: Calls,
@@ -149,7 +160,7 @@ impl Checks {
         let (config, may_repeat) = (&world.hosts[host].config, !world.plan.has_access_control());
         let drawn = Requests { rng: &mut self.rng, config, local: agent.local(), may_repeat }.draw();
         if let (Request::Redefine(definitions), false) = (&drawn.request, drawn.is_invalid) {
-            // The operator edits the files before the reload, so a restart reads them too.
+            // The operator edits the files before the reload, so a restart also reads the new definitions.
             world.hosts[host].config.local.definitions.clone_from(definitions);
             self.calls.reloads += 1;
         }
@@ -159,12 +170,12 @@ impl Checks {
         self.hosts[host].open = world.ask(host, Ask::new(drawn.request.clone())).map(|id| (id, drawn));
     }
 
-    fn judge(&mut self, world: &World, host: usize, drawn: Drawn, reply: &Reply) -> CheckOutcome {
+    fn check_reply(&mut self, world: &World, host: usize, drawn: Drawn, reply: &Reply) -> CheckOutcome {
         require!(
             reply.is_err() || !drawn.is_invalid,
             "checks/invalid-refused",
             [Host(host)],
-            "{} accepts an invalid request: {:.600}",
+            "{} accepted an invalid request: {:.600}",
             name(host),
             format!("{:?}", drawn.request)
         );
@@ -172,10 +183,10 @@ impl Checks {
             drawn.is_invalid || !matches!(reply, Err(Error::BadDefinition(_) | Error::BadCheckStatus(_))),
             "checks/valid-accepted",
             [Host(host)],
-            "{} refuses a valid request with {reply:?}",
+            "{} rejected a valid request with {reply:?}",
             name(host)
         );
-        keeps_to_the_limit(world, host, &drawn, reply)?;
+        check_limit(world, host, &drawn, reply)?;
         self.calls.refused += u64::from(drawn.is_invalid);
         if reply.is_ok() {
             self.calls.done += 1;
@@ -183,10 +194,10 @@ impl Checks {
                 .possible
                 .extend(drawn.changes.into_iter().map(|(id, number)| (id, BTreeSet::from([number]))));
         }
-        self.has_confirmed_definitions(world, host)
+        self.check_definitions(world, host)
     }
 
-    fn has_confirmed_definitions(&self, world: &World, host: usize) -> CheckOutcome {
+    fn check_definitions(&self, world: &World, host: usize) -> CheckOutcome {
         let (Some(agent), known) = (world.agent(host), &self.hosts[host]) else { return Ok(()) };
         for (id, possible) in &known.possible {
             let actual = agent.local().check(id).and_then(|check| Spec::number_in(&check.notes));
@@ -205,9 +216,9 @@ impl Checks {
     }
 }
 
-/// Checks that an agent refuses a registration for lack of room only if its checks would not fit, and that a reload which
-/// succeeds leaves no more checks than the limit.
-fn keeps_to_the_limit(world: &World, host: usize, drawn: &Drawn, reply: &Reply) -> CheckOutcome {
+/// Checks that an agent enforces its limit on the number of checks correctly. The agent may reject a registration for
+/// lack of capacity only if the new checks would exceed the limit. A successful reload must stay within the limit.
+fn check_limit(world: &World, host: usize, drawn: &Drawn, reply: &Reply) -> CheckOutcome {
     let Some(agent) = world.agent(host) else { return Ok(()) };
     let (count, limit) = (agent.local().counts().checks, world.hosts[host].config.local.checks);
     let added = drawn.changes.iter().filter(|(_, number)| number.is_some()).count().max(1);
@@ -220,7 +231,7 @@ fn keeps_to_the_limit(world: &World, host: usize, drawn: &Drawn, reply: &Reply) 
         is_right,
         "checks/limit",
         [Host(host)],
-        "{} wrongly replied {reply:?} while it has {count} checks and a limit of {limit}",
+        "{} wrongly replied {reply:?} while it had {count} health checks and a limit of {limit}",
         name(host)
     );
     Ok(())
@@ -266,12 +277,13 @@ impl Workload for Checks {
 
     fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
         match (self.hosts[call.host].open.take_if(|(open, _)| *open == id), answer) {
-            (Some((_, drawn)), Answer::Reply(reply)) => self.judge(world, call.host, drawn, &reply),
+            (Some((_, drawn)), Answer::Reply(reply)) => self.check_reply(world, call.host, drawn, &reply),
             _ => Ok(()),
         }
     }
 
-    /// Answers a run. The result of a cancelled run is delivered all the same, as it may be in production.
+    /// Schedules the result of a check run. The result is delivered even if the run is cancelled, as can happen in
+    /// production.
     fn handle_check_run(&mut self, world: &mut World, host: usize, event: CheckRunEvent<'_>) -> CheckOutcome {
         self.calls.cancelled += u64::from(matches!(event, CheckRunEvent::Cancelled(_)));
         let CheckRunEvent::Started(run) = event else { return Ok(()) };
@@ -290,7 +302,7 @@ impl Workload for Checks {
 
     fn handle_host(&mut self, world: &mut World, host: usize, change: HostChange) -> CheckOutcome {
         match change {
-            HostChange::Started => return self.has_confirmed_definitions(world, host),
+            HostChange::Started => return self.check_definitions(world, host),
             HostChange::Stopped => self.reports.retain(|_, report| report.host != host),
             HostChange::Wiped => {
                 self.hosts[host] = Host::default();
@@ -308,9 +320,19 @@ impl Workload for Checks {
         Ok(())
     }
 
-    /// Runs that hang occupy their slots until they time out, one after the other.
+    /// Allows time for hanging check runs to time out one after another. Each run occupies a slot until it times out.
     fn time_to_finish(&self, _: &World) -> Duration {
         Duration::from_secs(120)
+    }
+
+    fn check_end(&mut self, world: &mut World) -> CheckOutcome {
+        let (mut rng, config) = (world.rng("checks", 1), &world.hosts[0].config);
+        for _ in 0..LONE_RUNS {
+            lifecycle::run(&mut rng, config.clone())?;
+            anti_entropy::run(&mut rng, config.clone())?;
+            self.calls.lone += 1;
+        }
+        Ok(())
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {

@@ -1,4 +1,4 @@
-//! Drawn requests that register, update and remove health checks, each with the effect that it promises.
+//! Generates requests that register, update and remove health checks, each with its expected effect.
 
 use lictor_core::api::agent::{CheckDefinition, Definitions, Request, ServiceDefinition};
 use lictor_core::api::catalog::{ServiceDetails, Weights};
@@ -12,29 +12,30 @@ use crate::check::health_checks::REPORT;
 use crate::check::health_checks::spec::{SERVICES, Source, Spec};
 use crate::kernel::rng::RngExt as _;
 
-/// The service and the checks that the configuration files may define.
+/// The ID of the service that the configuration files may define.
 const FILE_SERVICE: &str = "configured";
 const FILE_CHECKS: [&str; 3] = ["configured/a", "configured/b", "configured/node"];
 
-/// Checks of the node that clients register.
+/// The node checks that clients register.
 const NODE_CHECKS: [&str; 2] = ["node/disk", "node/load"];
 
-/// A request, and what an agent promises by accepting it.
+/// A generated request, and its expected effect if the agent accepts it.
 #[derive(Clone, Debug)]
 pub(super) struct Drawn {
     pub(super) request: Request,
-    /// Check IDs, each with the number of its new definition, or `None` if it is removed.
+    /// The IDs of the affected checks. Each ID is paired with the number of the check's new definition, or with `None`
+    /// if the check is removed.
     pub(super) changes: Vec<(String, Option<u64>)>,
-    /// Whether the request must be refused.
+    /// Whether the request must be rejected.
     pub(super) is_invalid: bool,
 }
 
-/// Draws requests for one agent.
+/// A generator of requests for one agent.
 pub(super) struct Requests<'a> {
     pub(super) rng: &'a mut Rng,
     pub(super) config: &'a Config,
     pub(super) local: &'a Registrations,
-    /// Whether an update may repeat the last one.
+    /// Whether a TTL update may be identical to the previous one.
     pub(super) may_repeat: bool,
 }
 
@@ -46,13 +47,14 @@ fn change(check: &CheckDefinition) -> (String, Option<u64>) {
     (check.id.clone(), Spec::number_in(&check.notes))
 }
 
-/// Returns the IDs of a service's checks. Its definition may have the first two, and the third is registered separately.
+/// Returns the IDs of a service's checks. The first two may be part of the service definition, and the third is
+/// registered separately.
 fn checks_of(service: &str) -> [String; 3] {
     ["a", "b", "c"].map(|suffix| format!("{service}/{suffix}"))
 }
 
 impl Requests<'_> {
-    /// Draws a request. It is also invalid if it defines a script check that the agent's settings forbid.
+    /// Generates a request. Marks it as invalid if it defines a script check that the agent's settings forbid.
     pub(super) fn draw(&mut self) -> Drawn {
         let drawn = self.request();
         let is_from_client = !matches!(drawn.request, Request::Redefine(_));
@@ -93,7 +95,8 @@ impl Requests<'_> {
         }
     }
 
-    /// Draws a definition. It often repeats the current one, as clients that register periodically do.
+    /// Generates a check definition. The result often repeats the current definition, to imitate clients that register
+    /// periodically.
     fn check(&mut self, id: &str, service: &str) -> CheckDefinition {
         let current = self.local.check(id).and_then(|check| Spec::number_in(&check.notes)).map(Spec::of);
         let own: u64 = self.config.name[1..].parse().expect("nodes are numbered");
@@ -144,7 +147,7 @@ impl Requests<'_> {
         valid(Request::Redefine(Box::new(Definitions { services, checks })), changes)
     }
 
-    /// Draws an update of one of the TTL checks, or a read if there is none.
+    /// Generates an update to one of the TTL checks, or a read if there is no TTL check.
     fn update(&mut self) -> Drawn {
         let ttls = self.local.checks().filter(|check| check.kind == "ttl" && Spec::number_in(&check.notes).is_some());
         let ttls: Vec<_> = ttls.collect();
@@ -161,7 +164,7 @@ impl Requests<'_> {
         valid(Request::UpdateCheck { id: check.id.clone(), status: status.to_owned(), output }, Vec::new())
     }
 
-    /// Draws a request that differs from a valid one in one field.
+    /// Generates an invalid request that differs from a valid one in a single field.
     fn invalid(&mut self, id: &str) -> Request {
         let mut service = self.service(id);
         let mut check = self.check(NODE_CHECKS[0], "");

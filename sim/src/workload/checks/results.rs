@@ -1,4 +1,4 @@
-//! Drawn results of check runs.
+//! Generates the results of health check runs.
 
 use bytes::Bytes;
 use lictor_core::check_run::{CheckKind, OUTPUT_BYTES};
@@ -8,7 +8,8 @@ use lictor_core::time::Duration;
 
 use crate::kernel::rng::RngExt as _;
 
-/// Draws a result and the time that the run takes. `None` is a driver that never reports.
+/// Generates the result and the duration of a check run. Returns `None` to simulate a driver that never reports a
+/// result.
 pub(super) fn draw(rng: &mut Rng, run: &CheckRun, failure_percent: u64) -> Option<(Duration, CheckResult)> {
     let took = rng.duration(Duration::ZERO, run.timeout.min(Duration::from_millis(700)));
     let text = format!("{}run {}", "x".repeat(*rng.pick(&[0, 0, 0, 70, OUTPUT_BYTES - 30])), rng.below(1_000_000));
@@ -32,7 +33,7 @@ pub(super) fn draw(rng: &mut Rng, run: &CheckRun, failure_percent: u64) -> Optio
     Some((took, result))
 }
 
-/// Returns the same success for every run of a check, so that the catalog can come to rest.
+/// Returns the same passing result for every run of a check, so that the catalog can converge.
 pub(super) fn steady(run: &CheckRun) -> (Duration, CheckResult) {
     let result = match run.question.plain() {
         CheckKind::Http { .. } => CheckResult::Answered { status: 200, reason: "OK".to_owned(), body: Bytes::new() },

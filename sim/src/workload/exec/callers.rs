@@ -1,4 +1,4 @@
-//! The narrow tokens of users in plans with access control.
+//! The users' narrowly scoped tokens, which exist only in plans with access control.
 
 use lictor_core::api::acl::{Change, Grants, Link, Policy, Request, RuleSet, TokenSpec};
 use lictor_core::time::Duration;
@@ -11,12 +11,12 @@ use crate::kernel::{Ask, World};
 /// The timeout of a request that creates a policy or a token.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A user with a narrow token.
+/// A user with a narrowly scoped token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Caller {
-    /// May run the command [`GRANTED`], and has no key, session or event rule.
+    /// A user who may run the command [`GRANTED`], and has no key, session or event rules.
     Operator,
-    /// May write the keys under `_rexec`, all sessions and all events, but is granted no named command.
+    /// A user who may write the keys under `_rexec`, all sessions and all events, but may not run any named command.
     Forger,
 }
 
@@ -47,7 +47,7 @@ impl Caller {
         reads.iter().chain(writes).map(rule).collect::<Vec<_>>().concat()
     }
 
-    /// Returns the next change that the caller's token needs, unless the token exists.
+    /// Returns the next ACL change on the way to creating the caller's token. Returns `None` if the token exists.
     fn missing(self, ledger: &Ledger) -> Option<Change> {
         let name = self.name().to_owned();
         if !ledger.has_named(&name) {
@@ -60,7 +60,7 @@ impl Caller {
     }
 }
 
-/// Requests the policies and tokens that are missing. Returns whether any are.
+/// Requests the missing policies and tokens. Returns whether any were missing.
 pub(super) fn create_tokens(world: &mut World) -> bool {
     let changes: Vec<Change> = {
         let ledger = world.record.shared.lock::<Ledger>();

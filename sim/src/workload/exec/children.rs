@@ -1,5 +1,5 @@
-//! Commands of remote execution. They write text that the checker knows, at their own pace. Then they exit or hang, and
-//! some ignore SIGTERM. No command outlives its agent.
+//! Simulates the commands of remote execution. Each command writes text that the checker can predict, at a random pace,
+//! and then exits or hangs. Some commands ignore SIGTERM. No command outlives its agent.
 
 use bytes::Bytes;
 use lictor_core::exec::child::{Action, Ended, Event as ChildEvent, Signal};
@@ -19,30 +19,30 @@ use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_event};
 use crate::{require, violation};
 
-/// The interval at which commands with a timeout are checked.
+/// The interval between checks of a command's deadline.
 const DEADLINE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Running command.
+/// A running command.
 #[derive(Debug)]
 pub(super) struct Child {
     run: Run,
-    /// Bytes that it writes in all.
+    /// The total number of bytes that the command will write.
     total: u64,
     written: u64,
-    /// Most bytes that it writes at a time.
+    /// The maximum number of bytes that the command writes in one step.
     burst: u64,
     pause: Duration,
-    /// Bytes that it may still write to the agent.
+    /// The number of bytes that the agent currently allows the command to write.
     credit: u64,
-    /// Whether its output is discarded.
+    /// Whether the command's output is discarded.
     is_discarded: bool,
-    /// Its exit code, or `None` if it never exits by itself.
+    /// The exit code, or `None` if the command runs until it is killed.
     code: Option<i32>,
-    /// Whether it ignores SIGTERM.
+    /// Whether the command ignores SIGTERM.
     ignores_terminate: bool,
-    /// Whether its next step is scheduled.
+    /// Whether the command's next step is scheduled.
     is_scheduled: bool,
-    /// Whether it ends because of a signal.
+    /// Whether a signal is terminating the command.
     is_ending: bool,
 }
 
@@ -54,7 +54,7 @@ impl Child {
             4 => rng.between(200_000, 1_600_000),
             _ => rng.between(1, 9_000),
         };
-        // Large outputs come fast.
+        // Commands with large outputs write faster.
         let (burst, longest) = if total > 200_000 { (90_000, 20) } else { (20_000, 800) };
         Self {
             run,
@@ -78,8 +78,8 @@ impl Child {
 }
 
 impl Executors {
-    /// Carries out an agent's request for a command.
-    pub(super) fn carry_out_action(&mut self, world: &mut World, host: usize, action: &Action) -> CheckOutcome {
+    /// Performs an agent's request to start, read from or signal a command.
+    pub(super) fn perform_action(&mut self, world: &mut World, host: usize, action: &Action) -> CheckOutcome {
         log_event!(world, event_log::Kind::Detail, "{} requests a child process action: {action:?}", name(host));
         match action {
             Action::Start { id, order, credit, .. } => {
@@ -159,7 +159,7 @@ impl Executors {
         self.controls.as_ref().map_or(Accepted { names: &[], shell: true }, |controls| controls.accepted_on(host))
     }
 
-    /// Checks a command's timeout, and does so again as long as the command runs.
+    /// Checks a command's deadline, and schedules the next check while the command runs.
     pub(super) fn check_deadline(&mut self, world: &mut World, host: usize, id: RunId) -> CheckOutcome {
         let deadline = self.deadlines.get_mut(&(host, id)).filter(|_| self.children.contains_key(&(host, id)));
         let Some(deadline) = deadline else { return Ok(()) };
@@ -196,7 +196,7 @@ impl Executors {
         self.timers.set(world, pause, Step::Child(host, id));
     }
 
-    /// Does a command's next step.
+    /// Runs a command's next step, which writes output or exits.
     pub(super) fn handle_child_step(&mut self, world: &mut World, host: usize, id: RunId) -> CheckOutcome {
         let Some(child) = self.children.get_mut(&(host, id)) else { return Ok(()) };
         child.is_scheduled = false;

@@ -1,5 +1,5 @@
 //! The features that make remote execution safe to enable: named commands, timeouts and health-gated rollouts. This
-//! file configures the agents for them, and draws the jobs that use them.
+//! module configures the agents for them, and generates the jobs that use them.
 
 use std::collections::BTreeMap;
 
@@ -22,50 +22,51 @@ use crate::kernel::host::FROM_FILE;
 use crate::kernel::rng::RngExt as _;
 use crate::stats::counts;
 
-/// The command that the operator's token is granted.
+/// The named command that the operator's token may run.
 pub(super) const GRANTED: &str = "restart";
-/// A command that only the management token may run. Its name begins with the name of [`GRANTED`].
+/// A command that only the management token may run. Its name has [`GRANTED`] as a prefix.
 pub(super) const RESTRICTED: &str = "restart-all";
 /// A command that no agent defines.
 const UNDEFINED: &str = "reboot";
 /// The timeout in the definition of [`RESTRICTED`].
 const RESTRICTED_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The service that rollouts restart. With access control, services in files need this name prefix.
+/// The service that rollouts restart. With access control, services in configuration files need the name prefix
+/// `many-`.
 const SERVICE: &str = "many-web";
 
-/// The agents' settings for these features.
+/// The agents' settings for named commands, timeouts and health-gated rollouts.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Controls {
     /// The hosts that run only named commands.
     only_named: Vec<usize>,
     /// The hosts that define no named commands.
     without_commands: Vec<usize>,
-    /// The hosts that do not run the service.
+    /// The hosts that do not run the service that rollouts restart.
     without_service: Vec<usize>,
     /// The interval of the service's health check.
     check_interval_ms: u64,
 }
 
 counts! {
-    /// The use of named commands, timeouts and health-gated rollouts.
+    /// Counts of the use of named commands, timeouts and health-gated rollouts.
     ControlCounts {
         /// Named commands that agents started.
         named: "named commands started",
-        /// Jobs whose token is not granted their command.
+        /// Jobs that were submitted with a token that may not run the job's command.
         forbidden: "forbidden jobs",
-        /// Attempts to create, alter or replay a named job with write access to `_rexec`.
+        /// Attempts to create, alter or replay a named job by using write access to `_rexec`.
         forgeries: "forgeries",
         /// Commands that were reported as timed out.
         timed_out: "timed out",
-        /// Nodes that became healthy after the command of a rollout.
+        /// Nodes that became healthy after a rollout's command.
         healthy: "healthy again",
         /// Nodes that did not become healthy in time.
         unhealthy: "unhealthy",
     }
 }
 
-/// A drawn job.
+/// A generated job.
 #[derive(Debug)]
 pub(super) struct Draft {
     pub(super) command: CommandSpec,
@@ -129,13 +130,13 @@ pub(super) fn named(name: &str, job: u64) -> CommandSpec {
 }
 
 impl Draft {
-    /// Returns the shell command of a job with these options.
+    /// Creates a job that runs a shell command with the given options.
     fn shell(job: u64, options: Options) -> Self {
         let intent = Intent { is_for_some_nodes: !options.node.is_empty(), ..Intent::default() };
         Self { command: command_of(job), options, intent }
     }
 
-    /// Adds a random selection of the features to a job.
+    /// Randomly adds a timeout, a health gate and a named command to a job.
     fn add_controls(&mut self, rng: &mut Rng, job: u64, has_access_control: bool) {
         if rng.one_in(3) {
             self.options.timeout = Some(Duration::from_millis(*rng.pick(&[300, 1_500, 6_000])));
@@ -180,7 +181,7 @@ impl Draft {
 }
 
 impl Executors {
-    /// Draws the command and the features of a job.
+    /// Generates the command and the optional features of a job.
     pub(super) fn draw_job(&mut self, world: &World, job: u64, options: Options) -> Draft {
         let (mut draft, rng) = (Draft::shell(job, options), &mut self.control_rng);
         let has_access_control = world.plan.has_access_control();
@@ -192,7 +193,7 @@ impl Executors {
         draft
     }
 
-    /// Checks what an event says about rejected commands and health-gated rollouts.
+    /// Checks a coordinator event against the expectations for rejected commands and health-gated rollouts.
     pub(super) fn check_controls(&mut self, world: &World, job: u64, event: &CoordinatorEvent) -> CheckOutcome {
         match event {
             CoordinatorEvent::Acknowledged(node) => {

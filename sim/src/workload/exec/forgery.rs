@@ -1,5 +1,5 @@
-//! A user with write access to `_rexec` who tries to create, alter and replay named jobs. Each forged job has its own
-//! number, so the checker recognizes its command wherever that starts.
+//! Simulates a forger: a user with write access to `_rexec`. The forger tries to create, alter and replay jobs that run
+//! named commands. Each forged job has a unique number, so the checker notices if any agent starts the job's command.
 
 use bytes::Bytes;
 use lictor_core::api::kv::PutMode;
@@ -16,7 +16,7 @@ use crate::kernel::{Ask, World};
 /// The timeout of a forged request.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns a stored job with another command.
+/// Returns a copy of an encoded job with its command replaced.
 fn with_command(job: &Bytes, order: CommandSpec) -> Option<Bytes> {
     let mut spec = Spec::decode(job).ok()?;
     spec.order = order;
@@ -24,7 +24,8 @@ fn with_command(job: &Bytes, order: CommandSpec) -> Option<Bytes> {
 }
 
 impl Draft {
-    /// Turns a shell job into one that smuggles a named command into the keys and the event of an ordinary job.
+    /// Turns a shell job into a forgery. The forged job smuggles a named command into the keys and the event of an
+    /// ordinary job.
     pub(super) fn smuggle(&mut self) {
         self.options.token = Some(Caller::Forger.secret());
         (self.intent.name, self.intent.is_forbidden) = (Some(GRANTED), true);
@@ -32,7 +33,8 @@ impl Draft {
 }
 
 impl Executors {
-    /// Lets the forger see a request of a coordinator. The forger changes its own requests, and imitates others later.
+    /// Shows a coordinator's request to the forger. The forger alters its own requests immediately, and schedules
+    /// imitations of other users' requests.
     pub(super) fn intercept(&mut self, world: &mut World, job: u64, request: &mut Request) {
         let Intent { name: Some(name), is_forbidden, .. } = *self.jobs.intent(job) else { return };
         let forged = match request {
@@ -74,7 +76,7 @@ impl Executors {
         Some(event::Request::Fire(event::Event { name, payload, ..event::Event::default() }).into())
     }
 
-    /// Sends a forged request to any agent.
+    /// Sends a forged request to a random agent.
     pub(super) fn forge(&mut self, world: &mut World, request: Request) {
         let host = self.control_rng.below(world.host_count() as u64) as usize;
         let sent = world.ask(host, Ask::new(request).with_token(Some(Caller::Forger.secret())).within(TIMEOUT));

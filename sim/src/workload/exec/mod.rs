@@ -1,8 +1,9 @@
-//! Users who run commands on many agents. Each job uses the coordinator of `lictor exec`. Some users interrupt their
-//! jobs, and some vanish. `children.rs` has the commands that the agents run.
+//! Simulates users who run commands on many agents. Each job uses the coordinator of `lictor exec`. Some users
+//! interrupt their jobs, and some disconnect without cleaning up. `children.rs` simulates the commands that the agents
+//! run.
 //!
-//! Most plans also have named commands, timeouts and health-gated rollouts (`controls.rs`, `service.rs`). With access
-//! control, some users have narrow tokens (`callers.rs`), and one of them forges jobs (`forgery.rs`).
+//! Most plans also use named commands, timeouts and health-gated rollouts (`controls.rs`, `service.rs`). With access
+//! control, some users have narrowly scoped tokens (`callers.rs`), and one of them forges jobs (`forgery.rs`).
 
 mod callers;
 mod children;
@@ -42,16 +43,17 @@ use crate::{require, violation};
 use children::Child;
 use controls::{ControlCounts, Controls, Draft};
 
-/// Time in the liveness phase after which a job is interrupted, because some commands never end.
+/// How long open jobs may keep running after the workload stops. The jobs are then interrupted, because some commands
+/// never exit.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Interval at which missing tokens are requested.
+/// The interval at which missing tokens are requested.
 const TOKEN_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Most jobs at the same time.
-const MOST_JOBS: usize = 3;
+/// The maximum number of concurrent jobs.
+const MAX_JOBS: usize = 3;
 
-/// Kind of this workload.
+/// The registry entry of this workload.
 pub(super) const KIND: Kind = Kind {
     key: "exec",
     draw: |rng, cluster| json(&Settings::draw(rng, cluster.agents)),
@@ -63,7 +65,8 @@ pub(super) const KIND: Kind = Kind {
 struct Settings {
     #[serde(flatten)]
     plan: ExecPlan,
-    /// Without these settings, as in the plans of release 0.2.0, all jobs are plain shell commands.
+    /// The settings for named commands, timeouts and rollouts. If they are absent, as in plans from release 0.2.0, all
+    /// jobs are plain shell commands.
     #[serde(default)]
     controls: Option<Controls>,
 }
@@ -74,22 +77,23 @@ impl Settings {
     }
 }
 
-/// Users who run commands on many agents.
+/// The settings of the remote execution workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ExecPlan {
-    /// Range of the pause between two jobs.
+    /// The range of the pause between two jobs.
     pub pause_ms: (u64, u64),
-    /// Most bytes of a command's output that are passed on.
+    /// The maximum number of output bytes that an agent forwards for one command.
     pub output_bytes: u64,
-    /// Bytes after which output is sent directly, past the log, …
+    /// The output size at which an agent switches to direct delivery. The agent sends any further output straight to
+    /// the coordinator, bypassing the raft log.
     pub direct_after: u64,
-    /// … and bytes per second of that.
+    /// The rate limit for directly sent output, in bytes per second.
     pub direct_rate: u32,
-    /// Most bytes of a job's output that wait for its user.
+    /// The size limit of a job's output buffer, in bytes. An agent uses this buffer to hold output for the user.
     pub inbox_bytes: usize,
-    /// Most jobs that an agent runs at the same time.
+    /// The maximum number of jobs that an agent runs concurrently.
     pub jobs: usize,
-    /// Hosts with remote execution disabled.
+    /// The hosts on which remote execution is disabled.
     pub disabled: Vec<usize>,
 }
 
@@ -108,7 +112,7 @@ impl ExecPlan {
 }
 
 counts! {
-    /// Remote execution.
+    /// Counts of remote execution events.
     Executed {
         /// Jobs started.
         begun: "jobs started",
@@ -116,15 +120,15 @@ counts! {
         started: "commands started",
         /// Acknowledgements that reached a user.
         acknowledged: "acknowledged",
-        /// Ends of commands that reached a user.
+        /// Command exits that were reported to a user.
         ended: "exited",
         /// Commands killed.
         killed: "killed",
         /// Bytes written by commands.
         bytes: "bytes written",
-        /// Bytes of output that reached users directly, …
+        /// Bytes of output that reached users directly.
         collected: "bytes received directly",
-        /// … and through the store.
+        /// Bytes of output that reached users through the store.
         read: "bytes received through the store",
         /// Commands whose output fell back from the direct path to the store.
         turned_back: "fallbacks to the store",
@@ -132,68 +136,70 @@ counts! {
         finished: "jobs finished",
         /// Jobs that failed.
         failed: "jobs failed",
-        /// Users who vanished.
+        /// Users who disconnected without cleaning up.
         vanished: "users disconnected",
     }
 }
 
-/// All users of remote execution.
+/// The remote execution workload.
 #[derive(Debug)]
 pub struct Executors {
     plan: ExecPlan,
     rng: Rng,
-    /// Running jobs, by number.
+    /// The running jobs, keyed by job number.
     open: BTreeMap<u64, Executor>,
-    /// Open calls: the job, and the coordinator's request.
+    /// The open calls, each with its job and the coordinator's request ID.
     asked: BTreeMap<CallId, (u64, RequestId)>,
     timers: Timers<Step>,
     jobs: Jobs,
     children: BTreeMap<(usize, RunId), Child>,
     counts: Executed,
     controls: Option<Controls>,
-    /// The random numbers for everything that depends on `controls`.
+    /// The random number generator for everything that depends on `controls`.
     control_rng: Rng,
     control_counts: ControlCounts,
-    /// The timeouts of commands. They outlast their commands, because an agent may learn of an exit too late.
+    /// The deadlines of commands. An entry is kept after its command exits, because an agent may learn of the exit too
+    /// late.
     deadlines: BTreeMap<(usize, RunId), Deadline>,
     outages: Outages,
-    /// The host of every node name that has been in use.
+    /// Maps node names to hosts. Includes every name that has ever been in use.
     hosts: BTreeMap<String, usize>,
 }
 
-/// User with a job.
+/// A user who is running a job.
 #[derive(Debug)]
 struct Executor {
     host: usize,
     machine: Coordinator,
-    /// Next scheduled wake-up.
+    /// The time of the next scheduled wake-up.
     armed: Instant,
     /// Whether the user sometimes stops reading for a while.
     is_slow: bool,
-    /// Events that the user has not read yet. A time is scheduled at which it continues.
+    /// The events that the user has not read yet. While this queue is not empty, a timer is set for the user to resume
+    /// reading.
     undelivered: VecDeque<CoordinatorEvent>,
 }
 
-/// Scheduled step.
+/// A scheduled step of the workload.
 #[derive(Debug)]
 enum Step {
     /// A new job starts.
     Begin,
-    /// The timeout of the coordinator runs out.
+    /// The timeout of a job's coordinator expires.
     Wake(u64),
-    /// The user continues to read.
+    /// The user resumes reading.
     Resume(u64),
     /// The connection for a request was refused or broken.
     Refused(u64, RequestId),
     /// The user interrupts the job.
     Interrupt(u64),
-    /// The user vanishes.
-    Vanish(u64),
-    /// A command does its next step.
+    /// The user disconnects without cleaning up.
+    Disconnect(u64),
+    /// A command runs its next step.
     Child(usize, RunId),
-    /// The timeout of a command of this host and generation is checked.
+    /// A command's deadline is checked. The fields are the host, its generation and the run.
     Deadline(usize, u64, RunId),
-    /// A health check of this host and generation has a result.
+    /// A health check produces a result. The first two fields are the host and its generation.
     Probed(usize, u64, CheckRunId, CheckResult),
     /// The forger sends a request.
     Forge(Box<Request>),
@@ -233,7 +239,7 @@ impl Workload for Executors {
         if self.controls.is_some() && world.plan.has_access_control() {
             self.timers.set(world, TOKEN_INTERVAL, Step::CreateTokens);
         }
-        // No job starts before there is a cluster.
+        // Give the cluster time to form before the first job starts.
         self.timers.set(world, Duration::from_secs(2), Step::Begin);
         Ok(())
     }
@@ -252,12 +258,12 @@ impl Workload for Executors {
                 let now = world.now();
                 self.with_job(world, job, |machine| machine.interrupt(now))
             }
-            Step::Vanish(job) => {
+            Step::Disconnect(job) => {
                 log_event!(world, event_log::Kind::Client, "the user of job {job} disconnects without cleaning up");
                 if self.open.remove(&job).is_some() {
                     self.counts.vanished += 1;
                 }
-                self.hang_up_for(job);
+                self.drop_calls_of(job);
                 Ok(())
             }
             Step::Child(host, id) => self.handle_child_step(world, host, id),
@@ -321,7 +327,7 @@ impl Workload for Executors {
     }
 
     fn handle_child(&mut self, world: &mut World, host: usize, action: &Action) -> CheckOutcome {
-        self.carry_out_action(world, host, action)
+        self.perform_action(world, host, action)
     }
 
     fn handle_notice(&mut self, world: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
@@ -329,10 +335,10 @@ impl Workload for Executors {
             Notice::Exec(JobEvent::Uncollected { .. }) => self.counts.turned_back += 1,
             Notice::Exec(JobEvent::Lost { place, why }) => {
                 require!(
-                    is_true(world, host, place, why),
+                    is_valid_reason(world, host, place, why),
                     "exec/gives-up-with-reason",
                     [Host(host)],
-                    "{} abandoned the job {place:?} and reported a false reason: {why:?}",
+                    "{} abandoned the job {place:?} for a reason that does not apply: {why:?}",
                     name(host)
                 );
             }
@@ -341,7 +347,7 @@ impl Workload for Executors {
         Ok(())
     }
 
-    /// Interrupts the open jobs after a while.
+    /// Schedules the interruption of all open jobs.
     fn stop(&mut self, world: &mut World) -> CheckOutcome {
         for job in self.open.keys() {
             self.timers.set(world, TIMEOUT, Step::Interrupt(*job));
@@ -349,13 +355,16 @@ impl Workload for Executors {
         Ok(())
     }
 
-    /// Jobs are interrupted, their sessions of 15 seconds expire after twice their TTL, possibly under a new leader, and
-    /// commands that ignore SIGTERM are killed.
+    /// Allows time for all of the following:
+    ///
+    /// - The jobs are interrupted.
+    /// - Their sessions expire after twice the 15-second TTL, possibly under a new leader.
+    /// - Commands that ignore SIGTERM are killed.
     fn time_to_finish(&self, world: &World) -> Duration {
         world.time_to_see_all() + TIMEOUT + Duration::from_secs(90)
     }
 
-    /// Checks that nothing is left of jobs: no key, no session, and no running command.
+    /// Checks that the jobs have left no keys, sessions or running commands behind.
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
         require!(self.open.is_empty(), "exec/jobs-end", [], "the jobs {:?} have not finished", self.open.keys());
         if let Some((host, run)) = self.running().next() {
@@ -434,7 +443,7 @@ impl Executors {
         let action_after = self.rng.duration(Duration::from_millis(10), Duration::from_secs(8));
         let options = self.options();
         self.timers.set(world, pause, Step::Begin);
-        if world.agent(host).is_none() || self.open.len() >= MOST_JOBS {
+        if world.agent(host).is_none() || self.open.len() >= MAX_JOBS {
             return Ok(());
         }
         let job = self.jobs.create();
@@ -456,7 +465,7 @@ impl Executors {
         self.counts.begun += 1;
         match user_action {
             0 => self.timers.set(world, action_after, Step::Interrupt(job)),
-            1 => self.timers.set(world, action_after, Step::Vanish(job)),
+            1 => self.timers.set(world, action_after, Step::Disconnect(job)),
             _ => {}
         }
         self.with_job(world, job, |_| ())
@@ -473,7 +482,7 @@ impl Executors {
         })
     }
 
-    /// Calls a job's coordinator, and carries out its outputs.
+    /// Calls `act` on a job's coordinator, and then handles the coordinator's outputs.
     fn with_job(&mut self, world: &mut World, job: u64, act: impl FnOnce(&mut Coordinator)) -> CheckOutcome {
         let Some(executor) = self.open.get_mut(&job) else { return Ok(()) };
         act(&mut executor.machine);
@@ -488,11 +497,11 @@ impl Executors {
             }
         }
         let Some(executor) = self.open.get_mut(&job) else { return Ok(()) };
-        // An interrupted job does not wait for its user.
+        // An interrupted job ends without waiting for its user to read the remaining events.
         let over = executor.machine.outcome();
         if over == Some(Outcome::Interrupted) || (over.is_some() && executor.undelivered.is_empty()) {
             self.open.remove(&job);
-            self.hang_up_for(job);
+            self.drop_calls_of(job);
             if over == Some(Outcome::Success) {
                 let takes_part =
                     |node: &str| world.hosts.iter().any(|host| host.config.name == node && host.config.exec.enabled);
@@ -511,7 +520,7 @@ impl Executors {
         Ok(())
     }
 
-    /// Passes an event to a user, now or when it continues to read.
+    /// Delivers an event to a job's user, or queues it until the user resumes reading.
     fn queue_job_event(&mut self, world: &mut World, job: u64, event: CoordinatorEvent) -> CheckOutcome {
         let Self { rng, open, jobs, .. } = self;
         if let CoordinatorEvent::Session(session) = &event {
@@ -531,7 +540,7 @@ impl Executors {
         self.deliver_job_event(world, job, event)
     }
 
-    /// Passes the delayed events to a user that continues to read.
+    /// Delivers the queued events when a user resumes reading.
     fn resume_user(&mut self, world: &mut World, job: u64) -> CheckOutcome {
         let now = world.now();
         let Some(executor) = self.open.get_mut(&job) else { return Ok(()) };
@@ -563,7 +572,7 @@ impl Executors {
     }
 
     /// Drops the open calls of a job.
-    fn hang_up_for(&mut self, job: u64) {
+    fn drop_calls_of(&mut self, job: u64) {
         self.asked.retain(|_, (of, _)| *of != job);
     }
 
@@ -592,7 +601,7 @@ impl Executors {
     }
 }
 
-/// Checks that the output which an agent collects for users is bounded.
+/// A checker for the agents' output buffers. An agent must not buffer more output for users than the limit allows.
 #[derive(Debug)]
 struct Collected {
     most: usize,
@@ -606,19 +615,19 @@ impl Checker for Collected {
             held <= self.most,
             "exec/bounded-buffer",
             [Host(host)],
-            "{} is buffering {held} bytes of a job's output, which exceeds the limit",
+            "{} is buffering {held} bytes of a job's output, which exceeds the buffer limit",
             name(host)
         );
         Ok(())
     }
 }
 
-/// Returns the names of the nodes that an event of a rollout starts.
+/// Returns the names of the nodes on which a rollout event starts the command.
 pub(super) fn batch_of(event: &event::Event) -> BTreeSet<String> {
     event.node_filter.trim_matches(['^', '(', ')', '$']).split('|').map(str::to_owned).collect()
 }
 
-/// Returns whether a retry makes sense, as a front end signals by the HTTP status.
+/// Returns whether an error is worth retrying. The HTTP API signals this through the status code.
 pub(super) fn is_transient(error: &Error) -> bool {
     matches!(
         error,
@@ -635,8 +644,8 @@ pub(super) fn is_transient(error: &Error) -> bool {
     )
 }
 
-/// Returns whether an agent gives up a job for the reason that it names.
-fn is_true(world: &World, host: usize, place: &JobPath, why: &Loss) -> bool {
+/// Returns whether an agent gave a true reason for abandoning a job.
+fn is_valid_reason(world: &World, host: usize, place: &JobPath, why: &Loss) -> bool {
     match why {
         Loss::SessionEnded => !world.record.model.sessions.is_alive(place.session()),
         Loss::ServersUnreachable(_) => !world.plan.is_flawless(),

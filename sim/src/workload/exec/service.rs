@@ -9,7 +9,8 @@ use crate::kernel::World;
 use crate::kernel::rng::RngExt as _;
 
 impl Executors {
-    /// Runs the health check. The result shows the state at the start of the run, and may arrive much later.
+    /// Runs the health check. The result reflects the state at the start of the run, but may reach the agent much
+    /// later.
     pub(super) fn probe(&mut self, world: &mut World, host: usize, run: &CheckRun) {
         let is_down = self.outages.is_down(world.now(), host);
         let result = if is_down { CheckResult::TimedOut } else { CheckResult::Connected };
@@ -18,7 +19,8 @@ impl Executors {
         self.timers.set(world, delay, Step::Probed(host, world.hosts[host].generation, run.id, result));
     }
 
-    /// Lets an instance recover from a command that has ended. Some instances take longer than any rollout waits.
+    /// Schedules an instance's recovery after its command has ended. Some instances recover so slowly that every
+    /// rollout times out.
     pub(super) fn recover(&mut self, world: &World, run: &Run) {
         let millis = if self.control_rng.one_in(5) { 15_000 } else { self.control_rng.between(0, 2_500) };
         self.outages.end_at(run, world.now() + Duration::from_millis(millis));

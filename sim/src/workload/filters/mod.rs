@@ -22,23 +22,24 @@ use crate::rest::{Exchange, header};
 use crate::stats::{Counts, counts};
 use crate::violation;
 
-/// Number of pairs of queries in a run. With few queries, readers share cache entries.
+/// Number of query pairs in a run. The number is small so that readers share cache entries.
 const PAIRS: usize = 3;
 
 /// Timeout of a call, in addition to its `?wait`.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Interval at which caches are read until they have converged.
+/// Interval between the reads that check whether the caches have converged.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Time in which a cache replaces a blocking query whose server has vanished: twice the wait of that query.
+/// The time limit for a cache to replace a blocking query whose server has vanished. This is twice the query's wait
+/// time.
 const REFRESH_WITHIN: Duration = Duration::from_secs(60);
 
-/// Timers other than those of the readers, which use their numbers.
+/// IDs of the write timer and the poll timer. Each reader uses its own number as its timer ID.
 const WRITE: u64 = u64::MAX;
 const POLL: u64 = u64::MAX - 1;
 
-/// Kind of this workload.
+/// The registry entry of the `filters` workload.
 pub(super) const KIND: Kind = Kind {
     key: "filters",
     draw: |rng, _| json(&FiltersPlan::draw(rng)),
@@ -51,9 +52,9 @@ pub(super) const KIND: Kind = Kind {
 pub struct FiltersPlan {
     /// Number of readers.
     pub readers: usize,
-    /// Range of the pause between two reads of a reader.
+    /// Minimum and maximum pause between a reader's reads.
     pub pause_ms: (u64, u64),
-    /// Range of the pause between two writes.
+    /// Minimum and maximum pause between writes.
     pub change_ms: (u64, u64),
 }
 
@@ -65,17 +66,17 @@ impl FiltersPlan {
 }
 
 counts! {
-    /// Successful reads.
+    /// Counts of successful reads.
     Reads {
         /// Reads whose result was checked.
         checked: "reads",
-        /// Reads at client agents.
+        /// Reads that were sent to a client agent.
         at_clients: "at client agents",
         /// Results with at least one row.
         non_empty: "non-empty",
-        /// Blocking queries that returned another result than their client had.
+        /// Blocking queries whose result differed from the client's previous result.
         woken: "woken",
-        /// Blocking queries that ignored a change which their filter hides.
+        /// Blocking queries that correctly ignored a change, because their filter excludes the changed rows.
         hidden: "filtered-out changes ignored",
         /// Reads that were answered from a cache.
         hits: "cache hits",
@@ -91,15 +92,16 @@ struct Readers {
     rng: Rng,
     checker: Filters,
     queries: Vec<Query>,
-    /// The index and the result that each query returned last.
+    /// The most recent index and result of each query.
     known: Vec<(Index, Vec<usize>)>,
-    /// Open reads, each with the number of its query.
+    /// Pending reads, each with the position of its query in `queries`.
     reads: BTreeMap<CallId, (usize, Exchange)>,
-    /// Open registrations, each with its serial number.
+    /// Pending registrations, each with its serial number.
     writes: BTreeMap<CallId, usize>,
-    /// Hosts and queries whose cached result has not converged since the clients stopped.
+    /// The cached results that still have to converge now that the clients have stopped. Each entry is a pair of a host
+    /// and a query.
     outdated: BTreeSet<(usize, usize)>,
-    /// Time of the first convergence check. It follows the convergence of the stores.
+    /// Time of the first convergence check, which runs after the stores have converged.
     first_check: Option<Instant>,
     counts: Reads,
 }
@@ -155,7 +157,7 @@ impl Readers {
         read
     }
 
-    /// Sends a read of the query with this number. Returns whether the host is up.
+    /// Sends a read for `queries[number]`. Returns `false` if the host is down.
     fn read(
         &mut self,
         world: &mut World,
@@ -179,7 +181,7 @@ impl Readers {
         Ok(true)
     }
 
-    /// Reads the cached results that have not converged.
+    /// Reads each cached result that has not converged yet, and schedules the next poll.
     fn poll(&mut self, world: &mut World) -> CheckOutcome {
         self.outdated.retain(|(host, _)| world.agent(*host).is_some());
         for (host, number) in self.outdated.clone() {

@@ -1,4 +1,4 @@
-//! Draws rows and queries, encodes them for HTTP, and decodes the results.
+//! Generates random rows and queries, encodes them as HTTP requests, and decodes the responses.
 
 use lictor_core::api::Request;
 use lictor_core::api::catalog::{self, Check, Deregistration, Node, Registration, Service};
@@ -35,8 +35,8 @@ pub(super) fn draw_row(rng: &mut Rng) -> Row {
     }
 }
 
-/// Returns the request that writes a row. The node, the service and the check all carry the serial number, so each write changes the
-/// result of every query that selects the row.
+/// Returns the request that writes a row. The node, the service and the check all contain the serial number. Each write
+/// therefore changes the result of every query that selects the row.
 pub(super) fn register(row: &Row, serial: usize) -> Request {
     let meta =
         [("rack", row.rack.to_owned()), (SERIAL, serial.to_string())].map(|(key, value)| (key.to_owned(), value));
@@ -66,7 +66,7 @@ pub(super) fn deregister(node: &str) -> Request {
     catalog::Request::Deregister(what).into()
 }
 
-/// Draws two queries that differ only in their expression. A cache must tell them apart.
+/// Generates two queries that differ only in their filter expression. A cache must keep their results separate.
 pub(super) fn draw_pair(rng: &mut Rng) -> [Query; 2] {
     use Route::{CatalogNodes, CatalogService, HealthChecks, HealthService};
 
@@ -86,7 +86,7 @@ pub(super) fn draw_pair(rng: &mut Rng) -> [Query; 2] {
         service: (route != CatalogNodes).then(|| one_of(rng, &SERVICES)),
         tags: TAGS.into_iter().cycle().skip(first).take(tags).collect(),
         passing: route == HealthService && rng.one_in(2),
-        // The rack keeps the nodes of agents and other workloads out of the list.
+        // Filtering by rack excludes the nodes that agents and other workloads have registered.
         rack: (route == CatalogNodes || rng.one_in(4)).then(|| one_of(rng, &RACKS)),
         expression: rng.one_in(3).then(|| draw_expression(rng, route, 2)),
     };
@@ -117,7 +117,8 @@ fn draw_expression(rng: &mut Rng, route: Route, depth: u32) -> Expression {
     }
 }
 
-/// Writes an expression in the filter language. Returns `None` if the records of the route lack one of its fields.
+/// Formats an expression in the filter language. Returns `None` if the expression uses a field that the route's records
+/// lack.
 fn text(expression: &Expression, route: Route) -> Option<String> {
     let both =
         |[one, other]: &[Expression; 2], word| Some(format!("({} {word} {})", text(one, route)?, text(other, route)?));
@@ -131,7 +132,7 @@ fn text(expression: &Expression, route: Route) -> Option<String> {
     }
 }
 
-/// Writes a condition on one field. Returns `None` for compound expressions and missing fields.
+/// Formats a condition on a single field. Returns `None` if the expression is compound or the route lacks the field.
 fn condition(expression: &Expression, route: Route, [equal, within]: [&str; 2]) -> Option<String> {
     // The selectors are in the order of the variants of `Route`.
     let field = |selectors: [&'static str; 4]| Some(selectors[route as usize]).filter(|name| !name.is_empty());
@@ -147,7 +148,7 @@ fn condition(expression: &Expression, route: Route, [equal, within]: [&str; 2]) 
     })
 }
 
-/// Encodes a read, without its token.
+/// Encodes a read as an HTTP request without a token.
 pub(super) fn encode(Read { query, options, max_stale, is_cached }: &Read) -> Draft {
     let route = match query.route {
         Route::HealthService => "health/service/",

@@ -1,4 +1,4 @@
-//! The operator of the `history` workload, who saves an archive and restores it later.
+//! The operator of the `history` workload, which saves snapshot archives and later restores them.
 
 use bytes::Bytes;
 use lictor_core::api::snapshot::{Request, Step};
@@ -13,8 +13,8 @@ use crate::kernel::rng::RngExt as _;
 /// The size of the chunks in which an archive is uploaded.
 const CHUNK_BYTES: usize = 8 << 10;
 
-/// The number of restores after which the operator stops. History spans only a limited number of restores.
-const MOST_RESTORES: usize = 20;
+/// The maximum number of restores in a run. Key history survives only a limited number of restores.
+const MAX_RESTORES: usize = 20;
 
 #[derive(Debug)]
 enum Task {
@@ -36,10 +36,10 @@ impl Backups {
         self.task.is_some()
     }
 
-    /// Starts to save an archive, or to restore one of the last three.
+    /// Starts a task that either saves a new archive or restores one of the three most recent archives.
     pub(super) fn start(&mut self, rng: &mut Rng, history: &mut KeyHistory) {
         let id = rng.uuid();
-        self.task = Some(if self.archives.is_empty() || self.restores == MOST_RESTORES || rng.one_in(2) {
+        self.task = Some(if self.archives.is_empty() || self.restores == MAX_RESTORES || rng.one_in(2) {
             Task::Save { id, number: 0, bytes: Vec::new() }
         } else {
             let (saved, archive) = rng.pick(&self.archives[self.archives.len().saturating_sub(3)..]).clone();
@@ -63,7 +63,8 @@ impl Backups {
         })
     }
 
-    /// Handles the response to the last request, which is `None` after a failure. Returns whether a restore has completed.
+    /// Handles the response to the last request. `response` is `None` if that request failed. Returns whether a restore
+    /// has completed.
     pub(super) fn advance(&mut self, response: Option<&Response>) -> bool {
         match (self.task.take(), response) {
             (Some(Task::Save { id, number, mut bytes }), Some(Response::SnapshotPiece(read))) => {

@@ -1,8 +1,8 @@
-//! Draws the requests of the `history` workload.
+//! Generates random requests for the `history` workload.
 
 use bytes::Bytes;
 use lictor_core::api::history::{self, Cursor, Page, Scope, Settings};
-use lictor_core::api::kv::{self, PutMode};
+use lictor_core::api::kv::{self, ExpiringPut, PutMode};
 use lictor_core::api::txn::{self, KvOp, Verb};
 use lictor_core::api::{Consistency, ReadOptions, Request};
 use lictor_core::id::Index;
@@ -16,17 +16,20 @@ const KEYS: [&str; 5] = ["hist/a", "hist/b/", "hist/b/x", "hist/c", HIDDEN_KEY];
 
 const PREFIXES: [&str; 3] = [PREFIX, "hist/b/", "hist/a"];
 
-/// The source of one request.
+/// Prefixes without keys, which sort before and after [`PREFIX`]. Some of them overlap each other.
+const OTHER_PREFIXES: [&str; 5] = ["ha", "ha/", "ha/x", "hist0", "hz/"];
+
+/// The generator of a single random request.
 pub(super) struct Draw<'a> {
     pub(super) rng: &'a mut Rng,
     /// The newest index that clients can see.
     pub(super) current: Index,
-    /// Whether the request has the narrow token.
+    /// Whether the request uses the restricted token, `NARROW_TOKEN`.
     pub(super) is_narrow: bool,
 }
 
 impl Draw<'_> {
-    /// Returns a request that enables history with small bounds.
+    /// Returns a request that enables history with small limits.
     pub(super) fn enable(&mut self) -> Request {
         let mut settings = Settings::default();
         settings.max_versions = *self.rng.pick(&[2, 3, 5, 20]);
@@ -36,10 +39,14 @@ impl Draw<'_> {
     }
 
     pub(super) fn request(&mut self) -> Request {
-        let request = match self.rng.below(200) {
+        let request = match self.rng.below(216) {
             0..50 => {
                 let (key, value, flags) = (self.key(), self.value(), self.rng.below(2));
                 let mode = if self.rng.one_in(6) { PutMode::Cas(self.index()) } else { PutMode::Set };
+                if self.rng.one_in(8) {
+                    let put = ExpiringPut::new(key, value, flags, mode, Duration::from_secs(1));
+                    return kv::Request::PutWithTtl(Box::new(put)).into();
+                }
                 return kv::Request::Put { key, value, flags, mode }.into();
             }
             50..60 => return kv::Request::Delete { key: self.key(), cas: None }.into(),
@@ -52,7 +59,7 @@ impl Draw<'_> {
             78 => history::Request::Disable { prefix: PREFIX.into() },
             79..85 => {
                 let scope = self.scope();
-                let cas = (matches!(scope, Scope::Key(_)) && self.rng.one_in(4)).then(|| self.index());
+                let cas = (!self.is_narrow && self.rng.one_in(3)).then(|| self.index());
                 history::Request::Purge { scope, delete: self.rng.one_in(2), cas }
             }
             85..110 => {
@@ -64,8 +71,9 @@ impl Draw<'_> {
                 };
                 history::Request::Rollback { scope: self.scope(), to: self.index(), cas }
             }
-            110..120 if !self.is_narrow => history::Request::Prefixes { read: self.read() },
-            110..150 => history::Request::Versions { scope: self.scope(), page: self.page(), read: self.read() },
+            110..120 => history::Request::Prefixes { read: self.read() },
+            200.. if !self.is_narrow => self.about_other_prefix(),
+            120..150 => history::Request::Versions { scope: self.scope(), page: self.page(), read: self.read() },
             150..180 => {
                 history::Request::At { scope: self.scope(), index: self.index(), page: self.page(), read: self.read() }
             }
@@ -75,6 +83,25 @@ impl Draw<'_> {
             }
         };
         request.into()
+    }
+
+    /// Returns a request for a prefix without keys. Its settings are often at the edge of their range, or beyond it.
+    fn about_other_prefix(&mut self) -> history::Request {
+        let prefix = Bytes::from(*self.rng.pick(&OTHER_PREFIXES));
+        let (mut settings, longest) = (Settings::default(), 87_600 * 3_600_000);
+        match self.rng.below(9) {
+            0 => settings.max_versions = *self.rng.pick(&[1, 2, 1_000, 1_001]),
+            1 => settings.max_age = Duration::from_millis(*self.rng.pick(&[999, 1_000, longest, longest + 1])),
+            2 => settings.max_bytes = *self.rng.pick(&[1_023, 1_024, 1 << 30, (1 << 30) + 1]),
+            3 => {}
+            4..7 => return history::Request::Disable { prefix },
+            _ => {
+                // This prefix contains `PREFIX`, but history does not cover all of it.
+                let scope = Scope::Prefix(if self.rng.one_in(5) { "hist".into() } else { prefix });
+                return history::Request::Versions { scope, page: Page::default(), read: self.read() };
+            }
+        }
+        history::Request::Enable { prefix, settings }
     }
 
     /// Returns a key that the token may write.
@@ -87,10 +114,10 @@ impl Draw<'_> {
     }
 
     fn scope(&mut self) -> Scope {
-        if self.rng.one_in(2) { Scope::Key(self.key()) } else { Scope::Prefix(self.prefix()) }
+        if self.rng.one_in(2) { Scope::Key((*self.rng.pick(&KEYS)).into()) } else { Scope::Prefix(self.prefix()) }
     }
 
-    /// Returns one of a few values, so that some writes leave a value as it is.
+    /// Picks a value from a small set, so that some writes do not change the stored value.
     fn value(&mut self) -> Bytes {
         let mark = if self.is_narrow { NARROW_MARK } else { b'm' };
         vec![mark; *self.rng.pick(&[1, 2, 3, 40, 300])].into()

@@ -1,8 +1,11 @@
-//! Clients that change keys with history, read earlier states, roll back and purge, while an operator changes the bounds and
-//! restores archives. The model in `check::history` judges each reply and each effect.
+//! A workload for key history. Clients write keys, read earlier states, roll back and purge, while an operator changes
+//! the history limits and restores archives. The model in `check::history` checks every reply and its effect on the
+//! store.
 
 mod backups;
+mod bulk;
 mod draw;
+mod images;
 
 use std::collections::BTreeMap;
 
@@ -40,12 +43,13 @@ pub(super) const KIND: Kind = Kind {
     },
 };
 
-/// The most calls that may be open, so that they do not pile up during an outage.
-const MOST_OPEN: usize = 8;
+/// The maximum number of pending calls, which keeps calls from piling up during an outage.
+const MAX_OPEN_CALLS: usize = 8;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The time after which neither an abandoned write nor the age limit changes the store.
+/// The time to wait for the store to settle. After this time, neither an abandoned write nor the history's age limit
+/// can change the store.
 const LATE_EFFECT: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -57,19 +61,19 @@ struct Settings {
 }
 
 counts! {
-    /// Replies that the model has judged, and the operator's restores.
+    /// Counts of the replies that the model has checked, and of the operator's restores.
     Outcomes {
-        /// Lists of versions.
+        /// Requests that listed versions.
         listed: "listings",
-        /// Reads at an index, and diffs.
+        /// Reads at a past index, and diffs.
         read: "past reads",
-        /// Requests for an index that history does not cover.
+        /// Requests for an index that the key history does not cover.
         uncovered: "not covered",
         /// Rollbacks that were applied.
         rolled_back: "rollbacks",
         /// Rollbacks whose condition failed.
         conflicts: "conflicts",
-        /// Purges that took place.
+        /// Purges that were applied.
         purged: "purges",
         /// Archives that were restored.
         restored: "restores",
@@ -97,7 +101,7 @@ impl Outcomes {
 struct History {
     settings: Settings,
     rng: Rng,
-    /// The open calls of clients, each with the commit index at its start.
+    /// The clients' pending calls, each with the commit index at the time it was sent.
     open: BTreeMap<CallId, Index>,
     backups: Backups,
     backup_call: Option<CallId>,
@@ -106,12 +110,13 @@ struct History {
 }
 
 impl History {
-    /// Returns the next call of a client. The leader's store shows whether history or the narrow token is missing.
+    /// Generates the next client call. The call may enable key history or create the restricted token, if the leader's
+    /// store lacks either one.
     fn draw(&mut self, world: &World) -> Ask {
         let store = world.leader().and_then(|host| world.agent(host)).map(|agent| agent.store());
         let current = store.map_or(world.record.model.applied(), |store| store.visible_index());
         let is_narrow = world.plan.has_access_control() && self.rng.one_in(3);
-        let lacks_history = store.is_some_and(|store| !store.has_history()) && self.rng.one_in(6);
+        let lacks_history = store.is_some() && !self.checker.is_enabled() && self.rng.one_in(6);
         let mut draw = Draw { rng: &mut self.rng, current, is_narrow };
         if lacks_history {
             Ask::new(draw.enable())
@@ -161,11 +166,11 @@ impl Workload for History {
         if !world.has_clients() {
             return Ok(());
         }
-        // A pause of zero makes bursts of calls.
+        // Zero-length pauses produce bursts of calls.
         let pause = if self.rng.one_in(4) { 0 } else { self.rng.between(1, self.settings.pause_ms.max(1)) };
         world.set_timer(Duration::from_millis(pause), 0);
         self.operate(world);
-        if self.open.len() < MOST_OPEN {
+        if self.open.len() < MAX_OPEN_CALLS {
             let (host, ask, committed) = (self.any_host(world), self.draw(world), world.record.model.applied());
             self.open.extend(world.ask(host, ask.within(TIMEOUT)).map(|id| (id, committed)));
         }
@@ -197,7 +202,9 @@ impl Workload for History {
     }
 
     fn check_end(&mut self, world: &mut World) -> CheckOutcome {
-        self.checker.follow(world)
+        self.checker.check_pruned(world)?;
+        images::check(&mut self.rng)?;
+        bulk::check(&mut self.rng)
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {

@@ -1,4 +1,5 @@
-//! Draws the state of another cluster, with rows in every table, and the inconsistencies that an import must reject.
+//! Generates the random state of another cluster, with rows in every table. Also injects the inconsistencies that an
+//! import must reject.
 
 use std::collections::BTreeMap;
 
@@ -22,10 +23,10 @@ use lictor_core::time::Duration;
 
 use crate::kernel::rng::RngExt as _;
 
-/// The prefix of all imported nodes and keys. The cluster's own nodes and keys do not have it.
+/// The name prefix of all imported nodes and keys. The cluster's own nodes and keys never have this prefix.
 pub(super) const PREFIX: &str = "imported-";
 
-/// The names of services.
+/// The names of the imported services.
 pub(super) const SERVICES: [&str; 2] = ["db", "web"];
 
 /// The TTL of sessions that have one.
@@ -34,15 +35,15 @@ pub(super) const SESSION_TTL: Duration = Duration::from_secs(2);
 /// An expiration time that no run reaches.
 const FAR_FUTURE: Duration = Duration::from_secs(9_000_000_000);
 
-/// Draws consistent contents. Each list is in the order in which a store returns it.
+/// Generates consistent contents. Each list is sorted in the order in which a store returns it.
 pub(super) fn draw(rng: &mut Rng) -> Contents {
-    // Another cluster may be far ahead of this one, or far behind.
+    // The other cluster's index may be far ahead of this cluster's, or far behind it.
     let index = Index(*rng.pick(&[1, 20, 1_000, 1 << 40]));
     let has_new_fields = !rng.one_in(4);
     Generator { rng, index, has_new_fields }.contents()
 }
 
-/// Reorders all lists, because an import accepts them in any order.
+/// Shuffles all lists, because an import must accept rows in any order.
 pub(super) fn shuffle(rng: &mut Rng, contents: &mut Contents) {
     fn reorder<T>(rng: &mut Rng, rows: &mut [T]) {
         (1..rows.len()).for_each(|last| rows.swap(last, rng.below(last as u64 + 1) as usize));
@@ -59,7 +60,8 @@ pub(super) fn shuffle(rng: &mut Rng, contents: &mut Contents) {
     reorder(rng, &mut contents.roles);
 }
 
-/// Makes the contents inconsistent, and describes how. Returns `None` if they lack the row that the drawn flaw needs.
+/// Injects a random inconsistency and returns its description. Returns `None` if the chosen inconsistency needs a row
+/// that the contents lack.
 pub(super) fn make_inconsistent(rng: &mut Rng, all: &mut Contents) -> Option<&'static str> {
     fn repeat<T: Clone>(rows: &mut Vec<T>) -> Option<&mut T> {
         rows.push(rows.first()?.clone());
@@ -115,13 +117,13 @@ struct Generator<'a> {
     rng: &'a mut Rng,
     /// The highest index of any row.
     index: Index,
-    /// Whether rows may use the fields of newer protocol versions. Without them, the image has an older format.
+    /// Whether rows may use fields from newer protocol versions. If not, the image is encoded in an older format.
     has_new_fields: bool,
 }
 
 impl Generator<'_> {
     fn contents(&mut self) -> Contents {
-        // The mixed case checks that rows are sorted by their lowercase names.
+        // The names use mixed case, to check that rows are sorted by their lowercase names.
         let nodes = self.some(&["a", "B", "c"], Self::node);
         let (mut services, mut coordinates) = (Vec::new(), Vec::new());
         let (mut checks, mut sessions) = (Vec::<Check>::new(), Vec::<Session>::new());
@@ -160,7 +162,7 @@ impl Generator<'_> {
         }
     }
 
-    /// Draws a row for some of the names.
+    /// Generates one row for each name in a random subset of `names`.
     fn some<T>(&mut self, names: &[&str], mut row: impl FnMut(&mut Self, &str) -> T) -> Vec<T> {
         let mut rows = Vec::new();
         for name in names {
@@ -175,7 +177,8 @@ impl Generator<'_> {
         self.rng.one_in(2)
     }
 
-    /// Draws whether to use a field of a newer protocol version. That is rare enough for one field to decide the version.
+    /// Decides at random whether to use a field from a newer protocol version. Such fields are rare, so that the
+    /// image's version sometimes depends on a single field.
     fn is_new(&mut self) -> bool {
         self.has_new_fields && self.rng.one_in(3)
     }
@@ -196,7 +199,7 @@ impl Generator<'_> {
         Duration::from_nanos(self.rng.below(5_000_000_000))
     }
 
-    /// Draws a create index and a modify index.
+    /// Generates a create index and a modify index.
     fn indexes(&mut self) -> (Index, Index) {
         let modified = if self.rng.one_in(4) { self.index.0 } else { self.rng.between(1, self.index.0) };
         (Index(self.rng.between(1, modified)), Index(modified))
@@ -404,7 +407,7 @@ impl Generator<'_> {
         }
     }
 
-    /// Draws settings that are close enough to the defaults to keep the cluster working.
+    /// Generates autopilot settings that are close enough to the defaults to keep the cluster working.
     fn autopilot(&mut self) -> Autopilot {
         let (create_index, modify_index) = self.indexes();
         let max_trailing_logs = self.rng.between(250, 300);

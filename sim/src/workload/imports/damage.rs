@@ -6,7 +6,7 @@ use lictor_core::store::image::HEADER_BYTES;
 
 use crate::kernel::rng::RngExt as _;
 
-// The kinds of rows.
+// The tag bytes that identify each kind of row.
 const RESTORING: u8 = 4;
 const SESSION: u8 = 5;
 const ENTRY: u8 = 6;
@@ -23,28 +23,28 @@ const TOKEN_TOMBSTONE: u8 = 22;
 const ACL: u8 = 25;
 const END: u8 = 255;
 
-/// The kinds of rows whose first field is an index that the image's own index limits.
+/// The kinds of rows whose first field is an index. That index must not exceed the index of the image.
 const INDEXED: [u8; 11] = [ENTRY, CATALOG, 10, 11, 12, SESSIONS, NODE_SESSIONS, QUERIES, TOKENS, TOKEN, ACL];
 
-/// The rows in the first chunk: `Meta`, `State`, `Autopilot` and `Kv`.
+/// The number of rows in the first chunk: `Meta`, `State`, `Autopilot` and `Kv`.
 const HEAD_ROWS: u64 = 4;
 
 /// A damaged image.
 pub(super) struct Damaged {
     pub(super) bytes: Vec<u8>,
-    /// A part of the error that must reject the image. It is empty if several errors are right.
+    /// A substring of the expected error. Empty if several different errors are acceptable.
     pub(super) error: &'static str,
 }
 
-/// Damages the chunks of an image, which has one row in each chunk after the first. Returns `None` if the image lacks the row
-/// that the drawn damage needs.
+/// Applies random damage to an image. Every chunk after the first must hold exactly one row. Returns `None` if the
+/// chosen damage needs a row that the image lacks.
 pub(super) fn draw(rng: &mut Rng, chunks: &[Bytes]) -> Option<Damaged> {
     let mut chunks: Vec<Vec<u8>> = chunks.iter().map(|chunk| chunk.to_vec()).collect();
     let error = if rng.one_in(3) { damage_frames(rng, &mut chunks) } else { damage_rows(rng, &mut chunks)? };
     Some(Damaged { bytes: chunks.concat(), error })
 }
 
-/// Damages an image as a disk or a transfer would, and returns the error to expect.
+/// Damages an image as a faulty disk or transfer would, and returns the expected error.
 fn damage_frames(rng: &mut Rng, chunks: &mut Vec<Vec<u8>>) -> &'static str {
     let at = rng.below(chunks.len() as u64) as usize;
     let position = rng.below(chunks[at].len() as u64) as usize;
@@ -85,7 +85,7 @@ fn damage_frames(rng: &mut Rng, chunks: &mut Vec<Vec<u8>>) -> &'static str {
     }
 }
 
-/// Makes the rows invalid as a faulty program would, with valid checksums, and returns the error to expect.
+/// Corrupts the rows but keeps the checksums valid, as a buggy encoder would. Returns the expected error.
 fn damage_rows(rng: &mut Rng, chunks: &mut Vec<Vec<u8>>) -> Option<&'static str> {
     let header = chunks[0][..HEADER_BYTES].to_vec();
     let mut rows: Vec<Vec<u8>> = chunks.iter().map(|chunk| chunk[HEADER_BYTES..].to_vec()).collect();
@@ -114,7 +114,7 @@ fn damage_rows(rng: &mut Rng, chunks: &mut Vec<Vec<u8>>) -> Option<&'static str>
     Some(error)
 }
 
-/// Appends a chunk with the magic bytes and the version of `header`, and returns its checksum.
+/// Appends a chunk that has the same magic bytes and version as `header`. Returns the checksum of the new chunk.
 fn seal(chunks: &mut Vec<Vec<u8>>, header: &[u8], payload: &[u8]) -> u32 {
     let (number, length) = (chunks.len() as u32, payload.len() as u32);
     let header = [&header[..12], &number.to_le_bytes(), &length.to_le_bytes()].concat();
@@ -127,7 +127,7 @@ fn overwrite(row: &mut [u8], at: usize, number: u64) {
     row[at..at + 8].copy_from_slice(&number.to_le_bytes());
 }
 
-/// Returns the end of the field with a length prefix that starts at `at`.
+/// Returns the end offset of the length-prefixed field that starts at `at`.
 fn end_of_field(row: &[u8], at: usize) -> usize {
     at + 4 + u32::from_le_bytes([row[at], row[at + 1], row[at + 2], row[at + 3]]) as usize
 }
@@ -166,7 +166,7 @@ fn damage_row(rng: &mut Rng, rows: &mut Vec<Vec<u8>>) -> Option<&'static str> {
         4 if rows.last()?[0] > kind => {
             let row = rows.remove(at);
             rows.push(row);
-            // Another row may miss this one before the decoder reaches it.
+            // The decoder may first fail on another row that refers to the moved row, so the expected error is generic.
             "invalid contents"
         }
         5 => {
@@ -185,7 +185,8 @@ fn damage_row(rng: &mut Rng, rows: &mut Vec<Vec<u8>>) -> Option<&'static str> {
     })
 }
 
-/// Adds a row of a kind that only a running cluster produces, with an index or a key that contradicts the other rows.
+/// Adds an invalid row, and returns the expected error. The row's index or key contradicts the other rows. Only a
+/// running cluster produces rows of the added kind.
 fn add_invalid_row(rng: &mut Rng, rows: &mut Vec<Vec<u8>>) -> Option<&'static str> {
     let first = |kind: u8| rows.iter().find(|row| row[0] == kind);
     let field = |row: &[u8], at: usize| row[at..end_of_field(row, at)].to_vec();

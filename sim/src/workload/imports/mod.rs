@@ -1,7 +1,9 @@
-//! An operator who imports the state of other clusters, saves and restores it, and deletes imported rows in between.
+//! A workload in which an operator imports the state of other clusters, saves and restores that state, and deletes some
+//! of the imported rows.
 //!
-//! An import builds its image as `lictor snapshot restore` does for a Consul archive: from [`Contents`], through a store. Some
-//! contents are inconsistent, and some images are damaged. Both must be rejected without any effect.
+//! An import loads [`Contents`] into a store and encodes the store as a snapshot image, as `lictor snapshot restore`
+//! does for a Consul archive. The workload also generates inconsistent contents and damaged images, which must be
+//! rejected without any effect.
 
 mod contents;
 mod damage;
@@ -50,7 +52,7 @@ struct Settings {
 }
 
 counts! {
-    /// Completed tasks of the operator.
+    /// Counts of the tasks that the operator has completed.
     Done {
         /// Archives that were restored.
         restored: "restored",
@@ -73,7 +75,7 @@ struct Restore {
     chunks: Vec<Bytes>,
     /// The number of chunks that were accepted.
     next: u32,
-    /// A part of the error that must reject the image, if it is damaged.
+    /// A substring of the expected error if the image is damaged, or `None` if it is intact.
     error: Option<&'static str>,
 }
 
@@ -89,9 +91,9 @@ enum Task {
     Read {
         service: &'static str,
     },
-    /// A write that the model follows in the log.
+    /// A write, which the model applies once it appears in the log.
     Write(Request),
-    /// A request that needs access control. Restored tokens must not switch that on.
+    /// A request that must fail while access control is disabled. Restoring tokens must not enable access control.
     NeedsAcl(Request),
 }
 
@@ -120,14 +122,15 @@ struct Imports {
     rng: Rng,
     /// The task in progress. It has at most one open call.
     task: Option<Task>,
-    /// The saved images, with the states in them.
+    /// The saved images, each with the state that it contains.
     saved: Vec<(Bytes, State)>,
-    /// The position of the state that the last confirmed restore has produced. No read may show an earlier one.
+    /// The result of the last confirmed restore, as a position in `Model::states`. Reads must not return an earlier
+    /// state.
     confirmed: usize,
     counts: Done,
 }
 
-/// Encodes contents as the import of a Consul archive does.
+/// Encodes `contents` as the chunks of an image, in the same way as the import of a Consul archive.
 fn import(contents: Contents, chunk_bytes: usize) -> Result<Vec<Bytes>, String> {
     let store = contents.into_store().map_err(|why| why.to_string())?;
     let position = Position { index: store.index(), term: Term(1) };
@@ -174,13 +177,22 @@ impl Imports {
         let mut flawed = shuffled.clone();
         if let Some(flaw) = contents::make_inconsistent(&mut self.rng, &mut flawed) {
             let is_rejected = import(flawed, 1).is_err();
-            require!(is_rejected, "import/inconsistent-rejected", [], "an import succeeded although {flaw}");
+            require!(
+                is_rejected,
+                "import/inconsistent-rejected",
+                [],
+                "an inconsistent state was imported without an error: {flaw}"
+            );
             self.counts.inconsistent += 1;
         }
         let is_damaged = self.rng.percent(60);
         let chunks =
             import(shuffled, if is_damaged { 1 } else { *self.rng.pick(&[1, 200, 100_000]) }).map_err(|why| {
-                violation!("import/consistent-accepted", [], "an import failed with \"{why}\": {contents:?}")
+                violation!(
+                    "import/consistent-accepted",
+                    [],
+                    "the import of a consistent state failed with \"{why}\"; the state is {contents:?}"
+                )
             })?;
         if is_damaged {
             let damaged = damage::draw(&mut self.rng, &chunks);
@@ -189,7 +201,8 @@ impl Imports {
         Ok(Some(self.begin_restore(model, &chunks.concat(), Ok(State { contents, ..State::default() }))))
     }
 
-    /// Starts the restore of an image that has the `expected` state or error.
+    /// Starts restoring an image. `expected` is either the state in the image, or the error with which the restore must
+    /// fail.
     fn begin_restore(&mut self, model: &mut Model, image: &[u8], expected: Result<State, &'static str>) -> Task {
         let (id, error) = (self.rng.uuid(), expected.as_ref().err().copied());
         model.archives.extend(expected.ok().map(|state| (id, state)));
@@ -197,7 +210,7 @@ impl Imports {
         Task::Restore(Restore { id, chunks: image.chunks(size).map(Bytes::copy_from_slice).collect(), next: 0, error })
     }
 
-    /// Judges the reply to a step of a restore, and returns the next task.
+    /// Checks the reply to a restore step, and returns the next task.
     fn advance_restore(&mut self, model: &Model, restore: Restore, reply: Reply) -> Result<Option<Task>, String> {
         let Restore { id, next, error, .. } = restore;
         let is_last = next as usize == restore.chunks.len();
@@ -208,12 +221,12 @@ impl Imports {
                     is_expected,
                     "import/error-names-damage",
                     [],
-                    "wrong restore error: {why}; expected {error:?}"
+                    "a restore failed with the wrong error \"{why}\", expected an error that contains {error:?}"
                 );
                 self.counts.damaged += 1;
                 return Ok(None);
             }
-            // The step may repeat one that has rejected the image.
+            // This may be a retry of a step that has already rejected the image.
             Err(Error::RestoreInterrupted) if error.is_some() => return Ok(None),
             Ok(_) | Err(Error::RestoreInterrupted) => require!(
                 model.steps.contains(&(id, next, reply.is_ok())),
@@ -241,7 +254,7 @@ impl Imports {
         Ok(Some(Task::Restore(Restore { next: next + 1, ..restore })))
     }
 
-    /// Judges a reply, and returns the next task.
+    /// Checks the reply to a task's request, and returns the next task.
     fn advance(&mut self, model: &Model, task: Task, reply: Reply) -> Result<Option<Task>, String> {
         match (task, reply) {
             (Task::Restore(restore), reply) => return self.advance_restore(model, restore, reply),
@@ -300,7 +313,7 @@ impl Workload for Imports {
         if !world.has_clients() {
             return Ok(());
         }
-        // An image must not be newer than the active protocol version.
+        // Wait for the newest protocol version, because an image must not be newer than the active version.
         if self.task.is_none() && world.agents().any(|(_, agent)| agent.store().protocol() == Protocol::NEWEST) {
             self.task = self.draw(&mut world.record.shared.lock::<Model>())?;
         }
@@ -308,7 +321,7 @@ impl Workload for Imports {
         if let Some(Task::Restore(Restore { id, next: 1.., .. })) = self.task
             && self.rng.one_in(10)
         {
-            // This call races with the next step. The abort of another restore must have no effect.
+            // This abort races with the next step. An abort with a different restore ID must have no effect.
             let id = if self.rng.one_in(2) { id } else { self.rng.uuid() };
             world.ask(host, Ask::new(Snapshot::Restore { id, step: Step::Abort }).by(1).within(TIMEOUT));
         }
@@ -323,7 +336,7 @@ impl Workload for Imports {
         if call.client != 0 {
             return Ok(());
         }
-        // Every request may be repeated after a timeout.
+        // After a timeout the task is kept, because all of its requests are safe to retry.
         if let Answer::Reply(reply) = answer
             && let Some(task) = self.task.take()
         {
@@ -338,8 +351,8 @@ impl Workload for Imports {
         let model = world.record.shared.lock::<Model>();
         let State { contents, delays, .. } = model.latest();
         let alive: BTreeSet<_> = contents.sessions.iter().filter(|row| row.ttl.nanos > 0).map(|row| row.id).collect();
-        require!(alive.is_empty(), "import/sessions-expire", [], "the restored sessions {alive:?} do not expire");
-        require!(delays.is_empty(), "import/lock-delays-end", [], "the lock delays {delays:?} do not end");
+        require!(alive.is_empty(), "import/sessions-expire", [], "the restored sessions {alive:?} have not expired");
+        require!(delays.is_empty(), "import/lock-delays-end", [], "the lock delays {delays:?} have not ended");
         Ok(())
     }
 

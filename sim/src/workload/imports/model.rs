@@ -1,4 +1,5 @@
-//! A model of the imported rows at each index of the committed log, and the checker that compares every store with it.
+//! A model of the imported rows at each index of the committed log, and the checker that compares every store with this
+//! model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,12 +19,12 @@ use crate::event_log::name;
 use crate::kernel::World;
 use crate::{require, violation};
 
-/// The expected state of a store, without the rows that the cluster maintains for its own agents.
+/// The expected state of a store. It excludes the rows that describe the cluster's own agents.
 #[derive(Clone, Debug, Default)]
 pub(super) struct State {
-    /// The rows. In an archive, `index` is the visible index at which the archive was made.
+    /// The rows. For an archive, `index` is the visible index at which the archive was saved.
     pub(super) contents: Contents,
-    /// The lock delays, each with the index at which it began and its length.
+    /// The lock delay of each key: the index at which the delay began, and its duration.
     pub(super) delays: BTreeMap<Bytes, (Index, Duration)>,
     /// The difference between the visible index and the log index.
     pub(super) shift: u64,
@@ -58,17 +59,18 @@ impl State {
         ended.into_iter().for_each(|id| self.end_session(at, id));
     }
 
-    /// Returns the state after the entry at `index` has restored an archive.
+    /// Returns the state after `archive` is restored by the log entry at `index`.
     fn restore(&self, index: Index, archive: &Self) -> Self {
         let shift = self.shift.max((archive.contents.index.0 + 1).saturating_sub(index.0));
         let (at, mut contents) = (Index(index.0 + shift), archive.contents.clone());
         if contents.reset_index == Index(0) {
-            // Only the holder of a management token can have created a token.
+            // Creating a token requires a management token. Any created token therefore proves that a management token
+            // has existed.
             let created = contents.tokens.iter().find(|token| token.id != ANONYMOUS || token.kind == Kind::Management);
             contents.reset_index = created.map_or(Index(0), |token| token.create_index);
         }
         contents.reset_index = contents.reset_index.max(self.contents.reset_index);
-        // The former holder of a lock may still be working, so a key that the restore frees gets a delay.
+        // The former holder of a lock may still be running, so every key that the restore unlocks gets a lock delay.
         let held = self.contents.entries.iter().filter_map(|entry| {
             let holder = self.contents.sessions.iter().find(|session| Some(session.id) == entry.session)?;
             Some((&entry.key, holder.lock_delay))
@@ -84,7 +86,7 @@ impl State {
         Self { contents, delays, shift, restored_at: at }
     }
 
-    /// Describes the first difference from a store.
+    /// Describes the first difference between this state and `store`, or returns `None` if they match.
     fn difference(&self, store: &Store) -> Option<String> {
         fn differs<T: PartialEq + std::fmt::Debug>(table: &str, actual: &T, expected: &T) -> Option<String> {
             (actual != expected).then(|| format!("the {table} {actual:?}, expected {expected:?}"))
@@ -117,18 +119,19 @@ impl State {
     }
 }
 
-/// The expected states, which follow from the committed log and the archives that the operator has sent.
+/// The expected states, derived from the committed log and the archives that the operator has uploaded.
 #[derive(Debug)]
 pub(super) struct Model {
-    /// The state in the archive of each restore. Damaged archives are absent.
+    /// The state in each restore's archive, by restore ID. Damaged archives have no entry.
     pub(super) archives: BTreeMap<Uuid, State>,
-    /// The logged steps: the restore, the number of chunks before the step, and whether the step was accepted.
+    /// The restore steps in the log. Each tuple holds the restore ID, the number of preceding chunks, and whether the
+    /// step was accepted.
     pub(super) steps: BTreeSet<(Uuid, u32, bool)>,
-    /// Each state with the log index from which it holds. The first one is empty.
+    /// All states, each with the log index at which it takes effect. The first state is empty.
     pub(super) states: Vec<(Index, State)>,
-    /// The position in `states` at which each restore first took effect.
+    /// For each restore, the position in `states` at which the restore first took effect.
     pub(super) completed: BTreeMap<Uuid, usize>,
-    /// The restore in progress, with its number of chunks.
+    /// The ID of the restore in progress, and the number of chunks received so far.
     staged: Option<(Uuid, u32)>,
     /// The last completed restore.
     restored: Option<Uuid>,
@@ -169,7 +172,7 @@ impl Model {
         }
     }
 
-    /// Starts a new state at `index`, and returns it.
+    /// Appends a copy of the latest state, and returns the copy. The copy takes effect at `index`.
     fn change(&mut self, index: Index) -> &mut State {
         let position = self.states.len();
         self.states.push((index, self.latest().clone()));
@@ -203,10 +206,10 @@ impl Model {
     }
 }
 
-/// Compares the store of a server with the [`Model`] whenever the store has advanced, or was loaded from the disk.
+/// A checker that compares a server's store with the [`Model`] whenever the store advances or is loaded from disk.
 #[derive(Debug, Default)]
 pub(super) struct ImportedRows {
-    /// The index at which each host was last compared.
+    /// For each host, the index at which its store was last compared with the model.
     compared: BTreeMap<usize, Index>,
 }
 

@@ -1,4 +1,5 @@
-//! Calls of the lock clients, and how they end. Operations on keys are in the history, as those of all clients.
+//! Sends the lock clients' calls and collects their outcomes. Operations on keys are recorded in the history, like
+//! those of all other clients.
 
 use bytes::Bytes;
 use lictor_core::api::kv::Request as Kv;
@@ -18,7 +19,8 @@ pub(super) type Writes = Vec<(Bytes, Bytes)>;
 /// Purpose of a call.
 #[derive(Clone, Debug)]
 pub(super) enum Kind {
-    /// Register the client's node as healthy, or change that.
+    /// Register the client's node with a passing check. If `is_healthy` is false, make the check fail or deregister the
+    /// node instead.
     Register { is_healthy: bool },
     /// Create a session with this name.
     Create { name: String },
@@ -26,13 +28,13 @@ pub(super) enum Kind {
     Renew { id: SessionId },
     /// Destroy a session.
     Destroy,
-    /// List all sessions or one, and possibly block until they change.
+    /// Read one session or list all sessions, possibly as a blocking query.
     List,
     /// Read all accounts in one transaction.
     Count,
-    /// Write all of this in one transaction.
+    /// Apply `writes` in one transaction.
     Move { writes: Writes },
-    /// Acquire a lock. `floor` was the highest token that any client knew before.
+    /// Acquire a lock. `floor` is the highest fencing token that any client knew before the call.
     Take { key: Bytes, session: SessionId, floor: Token, writes: Writes },
     /// Read the holder of a lock.
     Read { key: Bytes, has_taken: bool, floor: Token },
@@ -42,7 +44,7 @@ pub(super) enum Kind {
     Release { key: Bytes, session: SessionId, writes: Writes },
 }
 
-/// Response to a client.
+/// The outcome of a call, queued for its client to process.
 #[derive(Clone, Debug)]
 pub(super) struct CallResult {
     pub(super) kind: Kind,
@@ -58,14 +60,14 @@ impl LockClient {
 }
 
 impl LockClients {
-    /// Sends a request about a key.
+    /// Sends a KV request and records it in the history.
     pub(super) fn ask_key(&mut self, world: &mut World, n: usize, request: Kv, kind: Kind) -> CheckOutcome {
         let timeout = self.all[n].timeout() + history::blocks(&request).unwrap_or_default() * 9 / 8;
         self.send(world, n, Ask::operation(request).within(timeout), kind);
         Ok(())
     }
 
-    /// Sends another request.
+    /// Sends a request without recording it in the history.
     pub(super) fn ask(&mut self, world: &mut World, n: usize, request: impl Into<Request>, kind: Kind) -> CheckOutcome {
         let request = request.into();
         let blocks = request.read_options().and_then(|read| read.wait).unwrap_or_default();
@@ -82,7 +84,7 @@ impl LockClients {
             let hosts = world.host_count() as u64;
             let client = &mut self.all[n];
             client.host = client.rng.below(hosts) as usize;
-            // A renewal is retried by itself.
+            // A renewal has a separate retry timer.
             match renewed {
                 Some(id) => self.renew_in(world, n, id, RENEWAL_RETRY),
                 None => self.act_soon(world, n),
@@ -99,7 +101,7 @@ impl LockClients {
         self.open.insert(id, kind);
     }
 
-    /// Checks how a call ended, and passes that to its client, who may be paused.
+    /// Checks the outcome of a call, and queues the outcome because the client may be paused.
     pub(super) fn call_ended(
         &mut self,
         world: &mut World,
@@ -130,7 +132,7 @@ impl LockClients {
     }
 }
 
-/// Returns whether a transaction took place, as the response to a simple write says it.
+/// Converts a transaction's response to `Response::Done`, so that it can be handled like the response to a plain write.
 pub(super) fn as_done(outcome: Outcome) -> Outcome {
     match outcome {
         Outcome::Answer(Response::Txn(done)) => Outcome::Answer(Response::Done(done.faults.is_empty())),

@@ -1,5 +1,6 @@
-//! Faults of lock clients. They pause, lose their connections and their health, stop renewing, destroy sessions of
-//! their own and of others, and read the list of sessions.
+//! Faults of lock clients. A client may pause, lose its connections, fail its health check, stop renewing its session,
+//! or destroy its own or another client's session. Sometimes the client reads the session list instead of suffering a
+//! fault.
 
 use bytes::Bytes;
 use lictor_core::api::catalog::{self, Deregistration};
@@ -16,7 +17,7 @@ use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_event};
 
 impl LockClients {
-    /// Carries out a random fault of a client.
+    /// Injects a random fault into client `n`.
     pub(super) fn inject_client_fault(&mut self, world: &mut World, n: usize) -> CheckOutcome {
         self.counts.client_faults += 1;
         let others: Vec<SessionId> =
@@ -41,7 +42,7 @@ impl LockClients {
                 Ok(())
             }
             (3, Some(_)) => {
-                log_event!(world, event_log::Kind::Client, "lock client {n} stops renewing");
+                log_event!(world, event_log::Kind::Client, "lock client {n} stops renewing its session");
                 if let Some(mine) = &mut self.all[n].session {
                     mine.is_forgotten = true;
                 }
@@ -64,7 +65,7 @@ impl LockClients {
                 self.ask(world, n, session::Request::Destroy { id: id.to_string() }, Kind::Destroy)
             }
             (7, Some(id)) => {
-                // Releases a lock that it may not hold.
+                // Release a random lock, whether or not the client holds it.
                 let key = Bytes::from_static(client.rng.pick(&LOCKS[..locks]).as_bytes());
                 client.stage = Stage::Idle;
                 self.release(world, n, key, id)

@@ -1,10 +1,10 @@
-//! Clients that take locks. Each one creates a session, renews it, acquires a lock, works, and releases the lock. The
-//! resource that they work on is outside of the cluster, and knows only the fencing tokens that come with a lock. Some
-//! clients pause for longer than their session lives, lose their connections, stop renewing, have a failing check, or
-//! destroy each other's sessions.
+//! A workload of clients that use locks. Each client creates a session, renews it, acquires a lock, uses the protected
+//! resource, and releases the lock. The resource is outside the cluster and sees only the locks' fencing tokens. Some
+//! clients pause for longer than their session's TTL, lose their connections, stop renewing, fail their health check,
+//! or destroy other clients' sessions.
 //!
-//! `calls.rs` has their calls and responses, this file their use of locks, `client_faults.rs` their faults, `money.rs`
-//! their transactions, and `verify.rs` the checks of their responses.
+//! This file contains the clients' locking logic. `calls.rs` sends their calls, `client_faults.rs` injects their
+//! faults, `money.rs` builds their transactions, and `verify.rs` checks the responses.
 
 mod calls;
 mod client_faults;
@@ -37,7 +37,7 @@ use crate::stats::{Counts, counts};
 use calls::{CallResult, Kind, as_done};
 pub use plan::{ACCOUNTS, LOCKS, LockClientPlan, LockClientsPlan, Tie};
 
-/// Kind of this workload.
+/// The registry entry of the `lockers` workload.
 pub(super) const KIND: WorkloadKind = WorkloadKind {
     key: "lockers",
     draw: |rng, cluster| json(&LockClientsPlan::draw(rng, cluster.agents)),
@@ -48,26 +48,26 @@ pub(super) const KIND: WorkloadKind = WorkloadKind {
     },
 };
 
-/// Check of sessions that have a node of their own.
+/// ID of the health check that a client registers on its own node (see `Tie::Own`).
 const CHECK: &str = "alive";
 
 /// Pause before a failed renewal is retried.
 const RENEWAL_RETRY: Duration = Duration::from_millis(500);
 
 counts! {
-    /// What the lock clients did.
+    /// Counts of the lock clients' actions.
     Locked {
         /// Successful renewals.
         renewed: "renewed",
-        /// Sessions that clients gave up because they were not renewed in time.
+        /// Sessions that a client abandoned because it could not renew them in time.
         given_up: "sessions abandoned",
         /// Locks acquired.
         taken: "locks acquired",
         /// Acquired locks that were still held when the client read the key.
         held: "still held",
-        /// Uses of the resource by a lock's holder.
+        /// Uses of the protected resource by a lock holder.
         worked: "uses of the resource",
-        /// Uses that the resource refused because of a later fencing token.
+        /// Uses that the resource rejected because it had seen a newer fencing token.
         fenced: "fenced off",
         /// Client faults.
         client_faults: "client faults",
@@ -80,24 +80,24 @@ counts! {
     }
 }
 
-/// All lock clients, and their common state.
+/// The workload: all lock clients and their shared state.
 #[derive(Debug)]
 pub struct LockClients {
     plan: LockClientsPlan,
     all: Vec<LockClient>,
-    /// Open calls.
+    /// The purpose of each pending call.
     open: BTreeMap<CallId, Kind>,
     timers: Timers<(usize, Step)>,
     locks: Locks,
-    /// Writes of failed transactions.
+    /// The writes of failed transactions, which must never take effect.
     failed: Vec<calls::Writes>,
     counts: Locked,
 }
 
-/// Step of a lock client.
+/// A scheduled step of a lock client.
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    /// Do the next action, if this is the latest one that was scheduled.
+    /// Perform the next action. The step is ignored unless its number equals the client's `acts`.
     Act(u64),
     /// Renew this session.
     Renew(SessionId),
@@ -111,59 +111,60 @@ struct LockClient {
     plan: LockClientPlan,
     rng: Rng,
     host: usize,
-    /// Its own node, if it has one.
+    /// The name of the client's own node, used only with `Tie::Own`.
     node: String,
-    /// Whether its node and check are in the catalog and healthy, as far as it knows.
+    /// Whether the client believes that its node and check are registered and healthy.
     is_registered: bool,
     session: Option<OwnSession>,
     stage: Stage,
-    /// Call in progress, except for renewals: a client does one thing after the other.
+    /// The pending call, if any. A client sends one call at a time, apart from renewals.
     busy: Option<CallId>,
     renewing: Option<CallId>,
-    /// When it renews its session next.
+    /// The time of the next session renewal.
     renews_at: Option<Instant>,
-    /// End of its pause.
+    /// The time at which the client's pause ends.
     paused_until: Instant,
-    /// Whether it was paused just before it works. It then goes on without a look at the clock.
+    /// Whether the client was paused just before using the resource. Such a client resumes without checking whether its
+    /// session has expired.
     is_paused_before_work: bool,
-    /// Received responses that it has not processed.
+    /// Responses that the client has received but not yet processed.
     results: Vec<CallResult>,
-    /// Number of scheduled actions.
+    /// Number of actions scheduled so far.
     acts: u64,
-    /// Number of sessions that it has requested.
+    /// Number of sessions that the client has requested.
     sessions: u64,
-    /// Last index that it received with a list of sessions.
+    /// The index of the last session list that the client received.
     listed: Index,
 }
 
-/// Session as its client knows it.
+/// A client's view of its session.
 #[derive(Clone, Debug)]
 struct OwnSession {
     id: SessionId,
-    /// Start of the last successful renewal.
+    /// The time at which the last successful renewal was sent.
     renewed: Instant,
     ttl: Option<Duration>,
-    /// Whether the client has stopped renewing it.
+    /// Whether the client has stopped renewing the session.
     is_forgotten: bool,
 }
 
 impl OwnSession {
-    /// Returns whether the client may rely on it.
+    /// Returns whether the client may assume that the session is still alive at `now`.
     fn lasts(&self, now: Instant) -> bool {
         self.ttl.is_none_or(|ttl| now < self.renewed + ttl)
     }
 }
 
-/// Current purpose of a lock client.
+/// The state of a lock client.
 #[derive(Clone, Debug)]
 enum Stage {
-    /// Acquire any lock.
+    /// The client holds no lock and will try to acquire one.
     Idle,
-    /// Read a key that it could not lock.
+    /// The client failed to lock this key and will read it.
     Checking(Bytes),
-    /// Wait until a key changes.
+    /// The client waits for the key to change. The `Index` is the `?index=` of the blocking query.
     Waiting(Bytes, Index),
-    /// Work with the lock.
+    /// The client holds the lock and will use the resource `left` more times.
     Holding { key: Bytes, token: Token, left: u64 },
 }
 
@@ -207,22 +208,23 @@ impl Workload for LockClients {
         Ok(())
     }
 
-    /// All sessions with a TTL end, and all lock delays.
+    /// Allows time for all sessions with a TTL to expire and for all lock delays to end.
     fn time_to_finish(&self, _: &World) -> Duration {
         self.time_to_unlock()
     }
 
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
-        self.locks_are_over(world)
+        self.check_locks_ended(world)
     }
 
-    /// The check covers the sessions of guests too.
+    /// Returns the time limit for convergence. The limit also covers the sessions of guest programs, because the
+    /// convergence check includes those sessions.
     fn time_to_converge(&self, world: &World) -> Duration {
         self.time_to_unlock().max(world.time_to_finish())
     }
 
     fn check_end(&mut self, world: &mut World) -> CheckOutcome {
-        self.failed_moves_left_nothing(world)
+        self.check_failed_transfers(world)
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {
@@ -252,7 +254,7 @@ impl LockClient {
         }
     }
 
-    /// Returns the session to create.
+    /// Returns the parameters of the client's next session.
     fn wanted(&mut self) -> NewSession {
         self.sessions += 1;
         let LockClientPlan { ttl_s, lock_delay_ms, ephemeral, tie, .. } = self.plan;
@@ -279,7 +281,7 @@ impl LockClient {
         (self.plan.ttl_s > 0).then(|| Duration::from_secs(self.plan.ttl_s))
     }
 
-    /// Returns the pause before its next step.
+    /// Returns a random pause before the client's next step.
     fn pause(&mut self) -> Duration {
         let (low, high) = self.plan.step_ms;
         let is_eager = self.plan.retries_eagerly && matches!(self.stage, Stage::Idle);
@@ -287,7 +289,8 @@ impl LockClient {
         self.rng.duration(Duration::from_millis(low), Duration::from_millis(high + 1))
     }
 
-    /// Returns the request that registers its node and check: by turns a registration and a transaction.
+    /// Returns a request that registers the client's node and check. Consecutive sessions alternate between a catalog
+    /// registration and a transaction.
     fn registration(&self, status: &str) -> Request {
         let node = Node { name: self.node.clone(), address: "elsewhere".to_owned(), ..Node::default() };
         let check =
@@ -301,7 +304,7 @@ impl LockClient {
         txn::Request { ops, read: ReadOptions::default() }.into()
     }
 
-    /// Drops its session, and thus its lock.
+    /// Forgets the client's session, and with it any lock that the client holds.
     fn forget_session(&mut self) {
         self.session = None;
         self.stage = Stage::Idle;
@@ -314,11 +317,12 @@ impl LockClient {
 }
 
 impl LockClients {
-    /// Does a step of a lock client.
+    /// Performs a step of client `n`, or postpones it if the client is paused.
     fn handle_step(&mut self, world: &mut World, n: usize, step: Step) -> CheckOutcome {
         let still = self.all[n].paused_until;
         if let Step::Renew(_) = step {
-            // Each failure asks for an earlier renewal. Only the latest plan counts, or they would double each time.
+            // Each failure schedules an additional, earlier renewal. Run only the most recently scheduled renewal,
+            // because the number of timers would otherwise keep doubling.
             if self.all[n].renews_at != Some(world.now()) {
                 return Ok(());
             }
@@ -367,9 +371,9 @@ impl LockClients {
             return self.inject_client_fault(world, n);
         }
         if !is_paused_before_work && client.rng.percent(client.plan.moves_percent) {
-            return self.count_money(world, n);
+            return self.read_accounts(world, n);
         }
-        let Some(mine) = &client.session else { return self.want_session(world, n) };
+        let Some(mine) = &client.session else { return self.create_session(world, n) };
         let id = mine.id;
         match client.stage.clone() {
             Stage::Idle => {
@@ -383,7 +387,7 @@ impl LockClients {
         }
     }
 
-    fn want_session(&mut self, world: &mut World, n: usize) -> CheckOutcome {
+    fn create_session(&mut self, world: &mut World, n: usize) -> CheckOutcome {
         let client = &mut self.all[n];
         if client.plan.tie == Tie::Own && !client.is_registered {
             let request = client.registration(PASSING);
@@ -512,7 +516,7 @@ impl LockClients {
                 client.session = Some(OwnSession { id, renewed: invoked, ttl, is_forgotten: false });
                 self.renew_in(world, n, id, Duration::ZERO);
             }
-            // Its node or its check may be gone.
+            // The client's node or check may have been removed.
             (Kind::Create { .. }, Outcome::Refused(_)) => client.is_registered = false,
             (Kind::List, Outcome::Answer(Response::Sessions(read))) => client.listed = read.meta.index,
             (Kind::Take { key, session, floor, .. }, outcome) => {
@@ -524,7 +528,8 @@ impl LockClients {
             (Kind::Count, Outcome::Answer(Response::Txn(seen))) => return self.move_money(world, n, &seen),
             (Kind::Wait, _) => client.stage = Stage::Idle,
             (Kind::Release { .. }, Outcome::Unknown(_)) => {
-                // The release may still take place after this session has acquired the lock again.
+                // The release could still take effect after this session has reacquired the lock, so the session must
+                // not be reused.
                 let id = client.session.as_ref().map(|mine| mine.id);
                 client.forget_session();
                 if let Some(id) = id {
@@ -565,7 +570,7 @@ impl LockClients {
     ) -> CheckOutcome {
         let client = &mut self.all[n];
         if client.session.as_ref().is_none_or(|mine| mine.id != session) {
-            // The client has lost its session meanwhile.
+            // The client lost its session while the call was pending.
             self.act_soon(world, n);
             return Ok(());
         }
@@ -621,7 +626,7 @@ impl LockClients {
             }
             _ if has_taken || was_holding => client.stage = Stage::Idle,
             (_, Some(_)) => client.stage = Stage::Waiting(key, index),
-            // The key is free or delayed.
+            // The key is unlocked, but may have a lock delay.
             (_, None) => client.stage = Stage::Idle,
         }
         self.act_soon(world, n);

@@ -1,5 +1,5 @@
-//! Money transfers between accounts. Each transfer is a transaction on two or more accounts, which succeeds only if no
-//! other client has changed them. Some are made to fail halfway.
+//! Money transfers between accounts. Each transfer is a transaction on two or more accounts. The transaction succeeds
+//! only if no other client has changed these accounts. Some transfers deliberately fail halfway through.
 
 use bytes::Bytes;
 use lictor_core::api::kv::Entry;
@@ -15,14 +15,14 @@ use crate::kernel::{OpenCall, World};
 use crate::violation;
 
 /// Initial balance of each account.
-const FIRST: u64 = 100;
+const INITIAL_BALANCE: u64 = 100;
 
-/// Most values that one call writes.
-const MOST_WRITES: usize = 32;
+/// Maximum number of values that one call writes.
+const MAX_WRITES: usize = 32;
 
 impl LockClients {
     /// Reads all accounts.
-    pub(super) fn count_money(&mut self, world: &mut World, n: usize) -> CheckOutcome {
+    pub(super) fn read_accounts(&mut self, world: &mut World, n: usize) -> CheckOutcome {
         let client = &mut self.all[n];
         let consistency = *client.rng.pick(&[
             Consistency::Default,
@@ -35,10 +35,10 @@ impl LockClients {
         self.ask(world, n, Request { ops, read }, Kind::Count)
     }
 
-    /// Transfers money between two accounts after a read of all of them.
+    /// Transfers money between two of the accounts in `seen`, or creates the accounts if there are none.
     pub(super) fn move_money(&mut self, world: &mut World, n: usize, seen: &Outcome) -> CheckOutcome {
         let accounts = self.plan.accounts;
-        let first = world.record.new_writers(MOST_WRITES);
+        let first = world.record.new_writers(MAX_WRITES);
         let entries: Vec<&Entry> = seen.results.iter().filter_map(OpResult::entry).map(|entry| &**entry).collect();
         let client = &mut self.all[n];
         let held = match (&client.stage, &client.session) {
@@ -57,7 +57,7 @@ impl LockClients {
             for account in 0..accounts {
                 let key = Bytes::from(format!("{ACCOUNTS}{account}"));
                 ops.push(op(Verb::CheckNotExists, key.clone()).into());
-                write(&mut ops, Verb::Set, key, FIRST, Index(0));
+                write(&mut ops, Verb::Set, key, INITIAL_BALANCE, Index(0));
             }
         } else {
             let from = rng.below(entries.len() as u64) as usize;
@@ -80,14 +80,14 @@ impl LockClients {
                 ops.push(KvOp { session: session.to_string(), ..op(Verb::CheckSession, key) }.into());
             }
             if rng.one_in(8) {
-                // There is no such account.
+                // Reading a nonexistent account makes the transaction fail after its writes.
                 ops.push(op(Verb::Get, Bytes::from(format!("{ACCOUNTS}none"))).into());
             }
         }
         self.ask(world, n, Request { ops, read: ReadOptions::default() }, Kind::Move { writes })
     }
 
-    /// Returns a transaction that acquires or releases a lock, and its writes.
+    /// Returns a transaction that acquires or releases a lock. Also returns the writes that the transaction makes.
     pub(super) fn in_a_transaction(
         &self,
         world: &mut World,
@@ -105,7 +105,7 @@ impl LockClients {
     pub(super) fn check_accounts_read(&mut self, world: &mut World, call: &OpenCall, seen: &Outcome) -> CheckOutcome {
         self.counts.counted += 1;
         let entries: Vec<&Entry> = seen.results.iter().filter_map(OpResult::entry).map(|entry| &**entry).collect();
-        txn::nothing_is_lost(&entries, self.plan.accounts, FIRST * self.plan.accounts as u64)?;
+        txn::nothing_is_lost(&entries, self.plan.accounts, INITIAL_BALANCE * self.plan.accounts as u64)?;
         let shared: Vec<_> = seen.results.iter().filter_map(OpResult::entry).cloned().collect();
         let is_account = |key: &[u8]| key.starts_with(ACCOUNTS.as_bytes());
         let (low, applied) = (call.low(), world.record.model.applied());
@@ -144,8 +144,8 @@ impl LockClients {
         Ok(())
     }
 
-    /// Checks at the end that failed transfers have not taken place later.
-    pub(super) fn failed_moves_left_nothing(&self, world: &World) -> CheckOutcome {
+    /// Checks at the end of the run that no failed transfer has taken effect.
+    pub(super) fn check_failed_transfers(&self, world: &World) -> CheckOutcome {
         self.failed.iter().try_for_each(|writes| txn::left_nothing(&world.record.model, writes))
     }
 }

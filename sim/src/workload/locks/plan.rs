@@ -10,57 +10,57 @@ use crate::kernel::rng::RngExt as _;
 /// Prefix of the accounts' keys.
 pub const ACCOUNTS: &str = "money/";
 
-/// Clients that take locks, and the keys that they use.
+/// Settings of the lock clients and of the keys that they use.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LockClientsPlan {
     /// Number of locks, at most the length of [`LOCKS`].
     pub locks: usize,
-    /// Number of accounts between which some clients move money.
+    /// Number of accounts that clients transfer money between.
     pub accounts: usize,
-    /// The clients.
+    /// The settings of each client.
     pub clients: Vec<LockClientPlan>,
 }
 
-/// Client that takes locks. It renews its session as long as it has one.
+/// Settings of one lock client. The client keeps renewing its session for as long as it has one.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LockClientPlan {
-    /// Host that it uses first.
+    /// The host that the client connects to first.
     pub host: usize,
-    /// TTL of its sessions in seconds, or 0 for none.
+    /// Session TTL in seconds, or 0 for no TTL.
     pub ttl_s: u64,
-    /// Percentage of the TTL that passes before a renewal.
+    /// Renewal interval, as a percentage of the TTL.
     pub renews_percent: u64,
-    /// Lock delay of its sessions.
+    /// Lock delay of the client's sessions.
     pub lock_delay_ms: u64,
-    /// Whether its sessions delete their keys when they end.
+    /// Whether a session's locked keys are deleted when the session ends.
     pub ephemeral: bool,
-    /// Health checks that its sessions depend on.
+    /// The health checks that the client's sessions depend on.
     pub tie: Tie,
-    /// Whether it retries a held lock eagerly instead of waiting until the lock is free.
+    /// Whether the client retries in a tight loop if another client holds the lock. Otherwise, the client waits for the
+    /// release.
     #[serde(rename = "hammers")]
     pub retries_eagerly: bool,
-    /// Range of the pause between two steps.
+    /// Minimum and maximum pause between steps.
     pub step_ms: (u64, u64),
-    /// Range of the timeout.
+    /// Minimum and maximum timeout of a call.
     #[serde(rename = "patience_ms")]
     pub timeout_ms: (u64, u64),
-    /// Percentage of steps with a client fault: the client pauses, loses its connections, stops renewing, its check
-    /// fails …
+    /// Percentage of steps that inject a client fault, such as a pause, lost connections or a failing check.
     #[serde(rename = "mishaps_percent")]
     pub fault_percent: u64,
-    /// Percentage of steps in which it moves money.
+    /// Percentage of steps in which the client transfers money.
     pub moves_percent: u64,
 }
 
-/// Node and checks that a session depends on.
+/// The node and health checks that a session depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Tie {
-    /// The node of the agent that is asked, without its checks.
+    /// The node of the agent that receives the request, without any checks.
     Nothing,
-    /// The serfHealth check of that agent.
+    /// The node of the agent that receives the request, and its `serfHealth` check.
     Agent,
-    /// A node of the client's own, and a check of it.
+    /// A node and a check that the client registers itself.
     Own,
 }
 
@@ -82,7 +82,7 @@ impl LockClientsPlan {
     }
 
     pub(super) fn draw(rng: &mut Rng, hosts: usize) -> Self {
-        // Sometimes all TTLs are long, so that an early end of a session stands out.
+        // In some runs all TTLs are long, which makes a premature session expiry easy to detect.
         let ttls: &[u64] = if rng.one_in(2) { &[10, 10, 12, 15] } else { &[10, 15, 20, 0] };
         let count = rng.between(2, 6);
         Self {

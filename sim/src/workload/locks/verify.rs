@@ -1,4 +1,4 @@
-//! Checks of the responses to lock clients.
+//! Checks the responses that lock clients receive.
 
 use bytes::Bytes;
 use lictor_core::api::{Error, Reply, Response};
@@ -14,7 +14,8 @@ use crate::kernel::history::{self, Outcome};
 use crate::kernel::{OpenCall, World};
 use crate::require;
 
-/// Time until a session ends or a lock delay is over, in addition to clock drift and changes of the leader.
+/// Extra time for a session to expire or for a lock delay to end. It is added to the allowances for clock drift and
+/// leader changes.
 const SLACK: Duration = Duration::from_secs(4);
 
 impl LockClients {
@@ -52,7 +53,7 @@ impl LockClients {
                     known == Some(&**session),
                     "lock/renewal-matches-log",
                     [],
-                    "a renewal returned a session that does not match the log, which has {known:?}"
+                    "a session renewal returned a session that differs from the one in the log: {known:?}"
                 );
                 world.record.promises.renewed(*id, call.invoked)?;
                 self.counts.renewed += 1;
@@ -77,7 +78,7 @@ impl LockClients {
         Ok(())
     }
 
-    /// Checks the response to a request for a lock, or to its release.
+    /// Checks the response to a request that acquires or releases a lock.
     pub(super) fn check_lock_response(
         &self,
         world: &World,
@@ -127,7 +128,7 @@ impl LockClients {
         Ok(())
     }
 
-    /// Checks that a client which the resource refuses does not hold the lock.
+    /// Checks that the resource was right to reject a fencing token: the client must no longer hold the lock.
     pub(super) fn check_fencing(&self, world: &World, key: &Bytes, token: Token, session: SessionId) -> CheckOutcome {
         let held = world.record.model.row(key).and_then(|(_, row)| row.held());
         require!(
@@ -140,8 +141,8 @@ impl LockClients {
         Ok(())
     }
 
-    /// Checks that no other client relies on a lock that a client has acquired. The exception is a session that was
-    /// destroyed or invalidated although it was renewed in time.
+    /// Checks mutual exclusion after client `n` has acquired a lock. No other client may still believe that it holds
+    /// this lock. A client is exempt only if its session was destroyed or invalidated despite timely renewals.
     pub(super) fn check_acquired(
         &mut self,
         world: &mut World,
@@ -154,7 +155,7 @@ impl LockClients {
         self.counts.held += 1;
         self.locks.gained(key, token, session, floor)?;
         for (other, client) in self.all.iter().enumerate().filter(|(other, _)| *other != n) {
-            let Some(mine) = client.counts_on(key, world.now()) else { continue };
+            let Some(mine) = client.session_holding(key, world.now()) else { continue };
             let ended = world.record.model.sessions.record(mine).and_then(|record| record.ended);
             require!(
                 ended.is_some_and(|(_, why)| why != End::Expired),
@@ -166,15 +167,15 @@ impl LockClients {
         Ok(())
     }
 
-    /// Returns the time until all sessions with a TTL have ended, and all lock delays are over, once the clients have
-    /// stopped.
+    /// Returns how long to wait after the clients stop. By then, all sessions with a TTL must have expired and all lock
+    /// delays must have ended.
     pub(super) fn time_to_unlock(&self) -> Duration {
         let longest = self.plan.longest_ttl() * 2 + self.plan.longest_delay();
         longest * (100 + DRIFT_PERCENT) / 100 + SLACK * 2
     }
 
-    /// Checks that all sessions with a TTL have ended, and all lock delays are over.
-    pub(super) fn locks_are_over(&self, world: &World) -> CheckOutcome {
+    /// Checks that all sessions with a TTL have expired and all lock delays have ended.
+    pub(super) fn check_locks_ended(&self, world: &World) -> CheckOutcome {
         let left = world.record.promises.left();
         require!(
             left == 0,
@@ -189,15 +190,15 @@ impl LockClients {
 }
 
 impl LockClient {
-    /// Returns the session by which it believes to hold a key.
-    fn counts_on(&self, wanted: &Bytes, now: Instant) -> Option<SessionId> {
+    /// Returns the client's session if the client believes that it holds the lock on `wanted`.
+    fn session_holding(&self, wanted: &Bytes, now: Instant) -> Option<SessionId> {
         let Stage::Holding { key, .. } = &self.stage else { return None };
         let mine = self.session.as_ref().filter(|mine| key == wanted && mine.lasts(now))?;
         Some(mine.id)
     }
 }
 
-/// Returns whether an error guarantees that the operation never takes place.
+/// Returns whether an error guarantees that the operation will never take effect.
 fn is_final(error: &Error) -> bool {
     matches!(history::outcome_of_error(error.clone()), Outcome::Refused(_))
 }

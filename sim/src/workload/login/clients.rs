@@ -1,4 +1,4 @@
-//! Sends the requests of administrators and workloads, and reports their results to the model.
+//! Sends the requests of the administrator and the login clients, and reports the results to the model.
 
 use std::collections::BTreeMap;
 
@@ -12,38 +12,38 @@ use super::provider::{self, Provider};
 use crate::check::CheckOutcome;
 use crate::check::access::AccessPlan;
 use crate::check::login::{Attempt, Binding, Existence, Method, Model, OPERATORS, Probe, Rule, mark};
-use crate::kernel::abroad::datacenter_name;
+use crate::kernel::remote::datacenter_name;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::stats::counts;
 
-/// The timeout of a call, which leaves time for a fetch of keys to time out first.
+/// The timeout of a call. It is longer than the timeout for fetching the keys (JWKS) of an auth method.
 const TIMEOUT: Duration = Duration::from_secs(8);
 
 counts! {
-    /// Results of the login workload.
+    /// Counts of the login workload's results.
     Results {
         /// Logins that returned a token.
         logins: "logins",
-        /// The part of those that used fetched keys.
+        /// Successful logins that used keys from the JWKS endpoint.
         with_fetched_keys: "with fetched keys",
-        /// The part of those in a secondary datacenter.
+        /// Successful logins in a secondary datacenter.
         in_secondary: "in a secondary datacenter",
         /// Logins that failed because of the JWT or the keys.
         rejected: "JWTs rejected",
-        /// Logins that failed for lack of a method or a binding.
+        /// Logins that failed because the auth method or a matching binding rule was missing.
         denied: "denied",
         /// Acknowledged logouts.
         logouts: "logouts",
-        /// Acknowledged deletions of methods.
+        /// Acknowledged deletions of auth methods.
         deleted_methods: "methods deleted",
-        /// Probes in which a token worked.
+        /// Probe requests whose token was accepted.
         accepted: "tokens accepted",
-        /// Probes in which a token did not work.
+        /// Probe requests whose token was rejected.
         refused: "tokens refused",
     }
 }
 
-/// A request. The numbers are positions in the [`Model`].
+/// A request to send. The numbers are indexes into the lists of the [`Model`].
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Action {
     CreateMethod(usize),
@@ -71,7 +71,7 @@ impl Clients {
         Self { access, model, provider, counts, open }
     }
 
-    /// Adds a method to the model, and returns the action that creates it.
+    /// Adds an auth method to the model, and returns the action that creates the method.
     pub(super) fn new_method(&mut self, fetches_keys: bool, ttl: Duration, is_global: bool) -> Action {
         let (number, existence) = (self.model.methods.len(), Existence::default());
         let name = format!("method-{number}");
@@ -79,14 +79,14 @@ impl Clients {
         Action::CreateMethod(number)
     }
 
-    /// Adds a rule to the model, and returns the action that creates it.
+    /// Adds a binding rule to the model, and returns the action that creates the rule.
     pub(super) fn new_rule(&mut self, method: usize, binding: Binding) -> Action {
         let rules = &mut self.model.methods[method].rules;
         rules.push(Rule { binding, id: Uuid::nil(), existence: Existence::default() });
         Action::CreateRule { method, rule: rules.len() - 1 }
     }
 
-    /// Adds an attempt to the model, and returns the action that sends it.
+    /// Adds a login attempt to the model, and returns the action that sends the attempt.
     pub(super) fn new_login(&mut self, attempt: Attempt) -> Action {
         self.model.attempts.push(attempt);
         Action::Login { attempt: self.model.attempts.len() - 1 }
@@ -131,7 +131,7 @@ impl Clients {
         }
     }
 
-    /// Records and checks the end of a call. Returns whether the action has succeeded.
+    /// Records and checks the outcome of a call. Returns whether the action succeeded.
     pub(super) fn handle_answer(
         &mut self,
         world: &World,
@@ -220,7 +220,7 @@ fn probe_request(world: &World, probe: Probe) -> Ask {
     }
 }
 
-/// Returns whether the response to a probe shows anything. A token without permissions gets an empty list.
+/// Returns whether the response to a probe contains any data. A token without permissions gets an empty list.
 fn shows_anything(response: &Response) -> bool {
     match response {
         Response::AclRecords(Read { value: Records::Tokens(tokens), .. }) => !tokens.is_empty(),

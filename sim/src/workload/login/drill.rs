@@ -1,9 +1,9 @@
-//! A scripted test at the end of a run. Faults excuse a failed login and a late revocation, so only a calm datacenter
-//! shows that logins work and that revocation takes no longer than `token_ttl`.
+//! A scripted test that runs after the faults have ended. During faults, logins may fail and revocations may be late.
+//! Only a fault-free datacenter can show that logins work and that a revocation takes no longer than `token_ttl`.
 //!
-//! 1. A new token works on every agent. After the deletion of its method, it works on none.
+//! 1. A new token works on every agent. After its auth method is deleted, every agent rejects it.
 //! 2. A secondary datacenter is cut off from the primary one, and the provider rotates its key.
-//! 3. A new token works on every agent. After its logout, it works on none.
+//! 3. A new token works on every agent. After a logout, every agent rejects it.
 //! 4. A login succeeds while the JWKS endpoint is down.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -21,10 +21,10 @@ use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
 use crate::workload::access::Board;
 
-/// The time limit of a step. The first steps may have to wait until the datacenters have found each other again.
+/// The timeout of a step. The first steps may have to wait for the datacenters to reconnect.
 const STEP_LIMIT: Duration = Duration::from_secs(150);
 
-/// A step of the script. Each step concerns the newest method and the newest token, and is repeated until it succeeds.
+/// A step of the script. Each step uses the newest auth method and the newest token, and is retried until it succeeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     CreateMethod,
@@ -36,11 +36,11 @@ enum Step {
     Accept,
     /// Waits until all cached copies of a deleted token have expired.
     AwaitCaches,
-    /// The token must work on no agent.
+    /// Every agent must reject the token.
     Refuse,
     RotateKey,
     SetOutage(Option<Outage>),
-    /// Cuts a secondary datacenter off from the primary one, or connects it again.
+    /// Cuts a secondary datacenter off from the primary one (`true`), or reconnects it (`false`).
     Isolate(bool),
 }
 
@@ -74,11 +74,11 @@ pub(super) struct Drill {
     since: Instant,
     /// The open calls of the current step.
     open: BTreeSet<CallId>,
-    /// Whether the step has sent its calls, and none has failed so far.
+    /// Whether the step has sent its calls, and no call has failed so far.
     is_succeeding: bool,
-    /// The last failed call, for the report.
+    /// A description of the last failed call, for the violation message.
     last_failure: String,
-    /// The leader that had the newest key when the JWKS endpoint went down.
+    /// The leader at the time when the JWKS endpoint went down. That leader had the newest key.
     informed_leader: Option<usize>,
 }
 
@@ -98,7 +98,7 @@ impl Drill {
         self.steps.is_empty()
     }
 
-    /// Completes or repeats the current step, once its calls have ended.
+    /// Completes or retries the current step once all of its calls have ended.
     pub(super) fn advance(&mut self, world: &mut World, clients: &mut Clients) -> CheckOutcome {
         let Some(&step) = self.steps.front().filter(|_| self.open.is_empty()) else { return Ok(()) };
         if std::mem::take(&mut self.is_succeeding) {
@@ -110,7 +110,7 @@ impl Drill {
             world.now().since(self.since) <= STEP_LIMIT,
             "login/works-when-calm",
             [],
-            "liveness: the step {step:?} of the login drill has failed for {STEP_LIMIT:?}: {}",
+            "liveness: the step {step:?} of the scripted login test has kept failing for {STEP_LIMIT:?}: {}",
             self.last_failure
         );
         self.is_succeeding = true;
@@ -120,10 +120,10 @@ impl Drill {
         Ok(())
     }
 
-    /// Performs a step, and returns the calls that it needs.
+    /// Starts a step, and returns the actions to send, each with its host.
     fn begin(&mut self, world: &World, clients: &mut Clients, step: Step) -> Vec<(usize, Action)> {
         let hosts: Vec<usize> = world.agents().map(|(host, _)| host).collect();
-        // The last host is a client agent, if there is one.
+        // Use the last host, which is a client agent if the cluster has any.
         let once = |action: Action| hosts.last().map(|host| (*host, action)).into_iter().collect::<Vec<_>>();
         let method = clients.model.methods.len().saturating_sub(1);
         let token = clients.model.tokens.len().saturating_sub(1);
@@ -132,7 +132,8 @@ impl Drill {
             Step::CreateRule => return once(clients.new_rule(method, Binding::Service)),
             Step::DeleteMethod => return once(Action::DeleteMethod(method)),
             Step::Logout => {
-                // A logout whose reply was lost cannot succeed a second time.
+                // Retry only if the token still exists. If a logout succeeded but its reply was lost, a retry would
+                // fail.
                 let (leader, secret) =
                     (world.leader().and_then(|host| world.agent(host)), &clients.model.tokens[token].secret);
                 if leader.is_none_or(|leader| leader.store().token(secret).is_some()) {
@@ -140,7 +141,7 @@ impl Drill {
                 }
             }
             Step::Login => {
-                // Only the leader caches keys, so its successor needs the endpoint.
+                // Only the leader caches keys, so a new leader needs the JWKS endpoint.
                 if world.leader() != self.informed_leader {
                     clients.provider.outage = None;
                 }
@@ -149,7 +150,7 @@ impl Drill {
                 return once(clients.new_login(attempt));
             }
             Step::Accept | Step::Refuse => {
-                // The policy `allow` accepts any token that the servers cannot resolve.
+                // The down policy `allow` accepts any token that the servers cannot resolve.
                 let skips_caches = step == Step::Refuse && clients.access.down_policy == DownPolicy::Allow;
                 let probes: &[Probe] = if skips_caches { &[Probe::Own] } else { &[Probe::Own, Probe::Members] };
                 let at = |host: usize| probes.iter().map(move |&probe| (host, Action::Probe { token, probe }));
@@ -169,7 +170,7 @@ impl Drill {
         Vec::new()
     }
 
-    /// Handles the end of a call. `has_succeeded` is the verdict of [`Clients::handle_answer`].
+    /// Handles the outcome of a call. `has_succeeded` is the result of [`Clients::handle_answer`].
     pub(super) fn handle_answer(
         &mut self,
         id: CallId,

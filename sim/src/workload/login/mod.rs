@@ -1,10 +1,11 @@
-//! Workloads that log in with valid and invalid JWTs, use their tokens and log out, while an administrator creates and
-//! deletes auth methods and binding rules. [`crate::check::login`] judges the results.
+//! A workload in which clients log in with valid and invalid JWTs, use their tokens and log out. Meanwhile, an
+//! administrator creates and deletes auth methods and binding rules. [`crate::check::login`] checks the results.
 //!
 //! The workload needs [access control](super::access), and does nothing without it.
 
 mod clients;
 mod drill;
+mod isolated;
 mod provider;
 
 use lictor_core::id::CallId;
@@ -26,15 +27,15 @@ use clients::{Action, Clients};
 use drill::Drill;
 use provider::{FAR_FUTURE, Outage};
 
-/// The key of the workload in a plan, and its name.
+/// The workload's name, which is also its key in a plan.
 pub(crate) const KEY: &str = "login";
 
-/// Kind of this workload.
+/// The registry entry of the `login` workload.
 pub(super) const KIND: Kind = Kind {
     key: KEY,
     draw: |rng, _| {
         let pause = *rng.pick(&[50, 100, 200]);
-        json(&LoginPlan { pause_ms: (pause / 4, pause) })
+        json(&LoginPlan { pause_ms: (pause / 4, pause), isolated_tests: true })
     },
     build: |plan, settings| {
         let clients = AccessPlan::of(plan)?.map(Clients::new);
@@ -48,10 +49,10 @@ pub(super) const KIND: Kind = Kind {
     },
 };
 
-/// The interval at which the drill advances.
+/// The interval between steps of the drill, the scripted test at the end of a run.
 const DRILL_TICK: Duration = Duration::from_millis(250);
 
-/// The most methods that the administrator keeps.
+/// The maximum number of auth methods that exist at a time.
 const MAX_METHODS: usize = 3;
 
 const FLAWS: [Flaw; 9] = [
@@ -69,8 +70,11 @@ const FLAWS: [Flaw; 9] = [
 /// The settings of the workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct LoginPlan {
-    /// The range of the pause between two requests.
+    /// The minimum and maximum pause between requests.
     pause_ms: (u64, u64),
+    /// Whether the primary datacenter also runs the tests on [`isolated`] agents.
+    #[serde(default)]
+    isolated_tests: bool,
 }
 
 #[derive(Debug)]
@@ -79,7 +83,8 @@ enum Timer {
     Request,
     /// The provider rotates its key, or its JWKS endpoint fails or recovers.
     Provider,
-    /// The response of the JWKS endpoint reaches a run of an agent.
+    /// The JWKS endpoint's response reaches an agent. The response is dropped if `generation` shows that the agent has
+    /// restarted.
     Response {
         host: usize,
         generation: u64,
@@ -99,10 +104,10 @@ struct Logins {
     drill: Option<Drill>,
 }
 
-/// Draws the next request.
+/// Picks the next action at random.
 fn draw(rng: &mut Rng, world: &World, clients: &mut Clients) -> Option<Action> {
     let (methods, tokens) = (&clients.model.methods, clients.model.tokens.len());
-    // A method is deleted only after its creation was acknowledged, so that no late creation can bring it back.
+    // Delete a method only after its creation was acknowledged, so that a delayed creation cannot bring it back.
     let created: Vec<usize> = (0..methods.len()).filter(|n| methods[*n].existence.created.is_some()).collect();
     let live: Vec<usize> = created.iter().copied().filter(|n| methods[*n].existence.deleted.is_none()).collect();
     let choice = rng.below(100);
@@ -114,7 +119,7 @@ fn draw(rng: &mut Rng, world: &World, clients: &mut Clients) -> Option<Action> {
     let rules = &methods[method].rules;
     let mut stored = (0..rules.len()).filter(|n| rules[*n].existence.created.is_some());
     let oldest_rule = stored.find(|n| rules[*n].existence.deleted.is_none());
-    // Most probes concern recent tokens, which are about to expire or have just been revoked.
+    // Most probes use recent tokens, which are about to expire or have just been revoked.
     let reach = if rng.one_in(4) { 200 } else { 8 };
     let token = tokens.checked_sub(1 + rng.below(tokens.clamp(1, reach) as u64) as usize);
     Some(match (choice, oldest_rule, token) {
@@ -137,7 +142,7 @@ fn draw(rng: &mut Rng, world: &World, clients: &mut Clients) -> Option<Action> {
 
 fn draw_attempt(rng: &mut Rng, world: &World, method: usize) -> Attempt {
     let time_of_day = Duration::from_secs(world.hosts[0].wall_s) + world.now().since(Instant::ZERO);
-    // Clock jumps decide whether the JWTs near their expiry are valid.
+    // If a JWT is close to its expiry, its validity depends on clock jumps.
     let expires = match rng.below(12) {
         0 => Duration::from_secs(2),
         1 => time_of_day.saturating_sub(Duration::from_secs(rng.between(50, 80))),
@@ -162,10 +167,13 @@ impl Workload for Logins {
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
         if self.clients.is_some() {
             self.rng = world.rng(KEY, 0);
-            // The kernel's model of tokens does not know logins.
+            // The kernel's token model does not cover logins.
             world.record.model.ignores_tokens = true;
             self.timers.set(world, Duration::ZERO, Timer::Request);
             self.timers.set(world, Duration::ZERO, Timer::Provider);
+        }
+        if self.plan.isolated_tests && world.is_primary() {
+            isolated::run(&mut world.rng(KEY, 1))?;
         }
         Ok(())
     }
@@ -229,7 +237,7 @@ impl Workload for Logins {
             self.timers.set(world, Duration::ZERO, Timer::Drill);
         }
         let is_done = self.drill.as_ref().is_some_and(Drill::is_done);
-        require!(is_done, "login/drill-completes", [], "the login drill has not finished");
+        require!(is_done, "login/drill-completes", [], "the scripted login test has not finished");
         Ok(())
     }
 

@@ -1,6 +1,6 @@
 //! A simulated identity provider: it signs JWTs, rotates its keys, and serves them as a JSON Web Key Set (JWKS).
 //!
-//! All keys are Ed25519 keys, because those need no randomness to sign.
+//! All keys are Ed25519 keys, because Ed25519 signing needs no randomness.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -14,19 +14,19 @@ use crate::check::login::{Attempt, Flaw, OPERATORS};
 const ISSUER: &str = "https://provider.test";
 const AUDIENCE: &str = "lictor";
 
-/// A time of day in seconds that no simulated clock reaches.
+/// A wall-clock time, in seconds, that no simulated clock reaches.
 pub(super) const FAR_FUTURE: u64 = 20_000_000_000;
 
-/// The number of the key in the configuration of methods that do not fetch keys. The rotating keys count from 0.
+/// The number of the static key, used by auth methods that do not fetch keys. The rotating keys are numbered from 0.
 const FIXED_KEY: u64 = u64::MAX;
 
 /// The number of a key that no method trusts.
 const UNKNOWN_KEY: u64 = u64::MAX - 1;
 
-/// The DER encoding of an Ed25519 `SubjectPublicKeyInfo`, up to the key itself.
+/// The bytes that precede the key in the DER encoding of an Ed25519 `SubjectPublicKeyInfo`.
 const KEY_INFO_PREFIX: [u8; 12] = [0x30, 0x2A, 0x30, 0x05, 0x06, 0x03, 0x2B, 0x65, 0x70, 0x03, 0x21, 0x00];
 
-/// A way in which the JWKS endpoint fails.
+/// A failure mode of the JWKS endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outage {
     Refuses,
@@ -37,16 +37,24 @@ pub(super) enum Outage {
 /// The provider of one datacenter.
 #[derive(Debug, Default)]
 pub(super) struct Provider {
-    /// The number of the key that signs. The JWKS has this key and the previous one.
+    /// The number of the current signing key. The JWKS contains this key and the previous one.
     pub(super) current_key: u64,
     pub(super) outage: Option<Outage>,
 }
 
-fn key(number: u64) -> Ed25519KeyPair {
+/// Returns the key with this number.
+pub(super) fn key(number: u64) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&number.to_be_bytes().repeat(4)).expect("any 32 bytes should be a valid seed")
 }
 
-fn encode(part: &Value) -> String {
+/// Returns the public part of a key in PEM format.
+pub(super) fn pem(number: u64) -> String {
+    let der = STANDARD.encode([&KEY_INFO_PREFIX[..], key(number).public_key().as_ref()].concat());
+    format!("-----BEGIN PUBLIC KEY-----\n{der}\n-----END PUBLIC KEY-----\n")
+}
+
+/// Encodes the header or the payload of a JWT.
+pub(super) fn encode(part: &Value) -> String {
     URL_SAFE_NO_PAD.encode(part.to_string())
 }
 
@@ -62,9 +70,7 @@ pub(super) fn config(fetches_keys: bool) -> String {
     if fetches_keys {
         config["JWKSURL"] = format!("{ISSUER}/jwks.json").into();
     } else {
-        let der = STANDARD.encode([&KEY_INFO_PREFIX[..], key(FIXED_KEY).public_key().as_ref()].concat());
-        config["JWTValidationPubKeys"] =
-            json!([format!("-----BEGIN PUBLIC KEY-----\n{der}\n-----END PUBLIC KEY-----\n")]);
+        config["JWTValidationPubKeys"] = json!([pem(FIXED_KEY)]);
     }
     config.to_string()
 }
@@ -87,7 +93,7 @@ impl Provider {
         }
     }
 
-    /// Returns the JWT of an attempt. `fetches_keys` describes the attempt's method.
+    /// Returns the JWT for a login attempt. `fetches_keys` is true if the attempt's auth method uses the JWKS endpoint.
     pub(super) fn jwt(&self, attempt: &Attempt, fetches_keys: bool) -> String {
         let (own, other) = if fetches_keys { (self.current_key, FIXED_KEY) } else { (FIXED_KEY, self.current_key) };
         let mut header = json!({ "alg": "EdDSA", "kid": own.to_string() });

@@ -20,7 +20,7 @@ use crate::check::names::queries_in;
 use crate::kernel::World;
 use crate::kernel::rng::RngExt as _;
 
-/// The nodes without agents. The name of the last one is not valid in DNS.
+/// Nodes that have no agent. The last name is not valid in DNS.
 const NODES: [&str; 5] = ["ext-a", "ext-b", "Ext-C", "ext-d.rack", "ext-e f"];
 
 const IPS: [&str; 5] = ["198.51.100.1", "198.51.100.2", "198.51.100.3", "2001:db8::1", "2001:db8::2"];
@@ -35,10 +35,10 @@ const TAGGED: [(&str, &[&str]); 5] = [
     ("wan_ipv6", &["2001:db8:1::8", "2001:db8:1::9"]),
 ];
 
-/// The ID of no query and no session.
+/// An ID that matches no query and no session.
 const UNKNOWN_ID: &str = "00000000-0000-4000-8000-000000000001";
 
-/// A change that makes a query invalid, with a part of the expected error.
+/// A function that makes a query invalid, paired with a substring of the expected error.
 type Flaw = (fn(&mut Query), &'static str);
 
 const FLAWS: [Flaw; 5] = [
@@ -61,7 +61,7 @@ const TEMPLATE_FLAWS: [Flaw; 9] = [
     (|query| query.service.service_meta = [("k".to_owned(), "${}".to_owned())].into(), "ServiceMeta[k]: unknown"),
 ];
 
-/// The source of all drawn values.
+/// The generator of the workload's random requests.
 #[derive(Debug)]
 pub(super) struct Draw<'a> {
     pub(super) rng: &'a mut Rng,
@@ -73,12 +73,13 @@ impl Draw<'_> {
         (*self.rng.pick(of)).to_owned()
     }
 
-    /// Returns each text with a probability of one in `n`.
+    /// Returns a random subset of the list `of`. Each item is included with a probability of one in `n`.
     fn subset(&mut self, of: &[&str], n: u64) -> Vec<String> {
         of.iter().filter(|_| self.rng.one_in(n)).map(|text| (*text).to_owned()).collect()
     }
 
-    /// Returns each key with a probability of one in `n`, with one of its values.
+    /// Returns a random map. Each key in the list `of` is included with a probability of one in `n`. Its value is
+    /// picked at random from the values listed for that key.
     fn meta(&mut self, of: &[(&str, &[&str])], n: u64) -> Meta {
         let mut meta = Meta::new();
         for (key, values) in of {
@@ -97,7 +98,7 @@ impl Draw<'_> {
         self.text(&IPS).parse().expect("all of `IPS` should be IP addresses")
     }
 
-    /// Returns the name of an external node, of an agent, or of no node.
+    /// Returns the name of an external node or an agent, or a name that matches no node.
     pub(super) fn node(&mut self) -> String {
         match self.rng.below(6) {
             0 => self.rng.pick(&self.world.hosts).config.name.clone(),
@@ -119,7 +120,8 @@ impl Draw<'_> {
         self.text(&["dc1", "dc1", "dc2", "dc2", "dc3"])
     }
 
-    /// Returns the ID of one of the workload's queries, if possible.
+    /// Returns the ID of one of the workload's queries, or occasionally `UNKNOWN_ID`. Always returns `UNKNOWN_ID` if
+    /// the workload has no queries.
     fn query_id(&mut self) -> String {
         let leader = self.world.leader().and_then(|host| self.world.agent(host));
         let mut queries = leader.map(|agent| queries_in(agent.store())).unwrap_or_default();
@@ -130,7 +132,7 @@ impl Draw<'_> {
         }
     }
 
-    /// Returns a name or an ID to execute.
+    /// Returns the name or ID of a prepared query to execute.
     pub(super) fn query_name(&mut self) -> String {
         match self.rng.one_in(3) {
             true => self.query_id(),
@@ -149,7 +151,8 @@ impl Draw<'_> {
             5..9 => {
                 let mut coordinate = Coordinate::default();
                 coordinate.vector[0] = self.rng.below(4) as f64 / 100.0;
-                // A tall node is farther from itself than from its neighbors.
+                // Network coordinates with a large height make a node's estimated distance to itself greater than the
+                // distance to its neighbors.
                 coordinate.height = *self.rng.pick(&[0.000_1, 0.000_1, 0.05]);
                 return coordinate::Request::Update(NodeCoordinate { node, coordinate }).into();
             }
@@ -189,7 +192,8 @@ impl Draw<'_> {
         Registration { node, service: Some(service), checks }
     }
 
-    /// Returns a transaction that adds 60 instances of `db`. Five of them make the service large.
+    /// Returns a transaction that adds 60 instances of `db`. The service counts as large after five distinct batches of
+    /// instances.
     pub(super) fn crowd(&mut self) -> Request {
         let (node, part) = ("ext-crowd".to_owned(), self.rng.below(5));
         let service = |number| {
@@ -202,7 +206,8 @@ impl Draw<'_> {
         txn::Request { ops, read: ReadOptions::default() }.into()
     }
 
-    /// Returns a write of prepared queries, and a part of the expected error if the query is invalid.
+    /// Returns a request that creates, updates or deletes a prepared query. Also returns a substring of the expected
+    /// error if the query is invalid.
     pub(super) fn query_write(&mut self) -> (prepared::Request, Option<&'static str>) {
         let mut query = Box::new(self.query());
         let flaws: &[Flaw] = if query.is_template() && !self.rng.one_in(3) { &TEMPLATE_FLAWS } else { &FLAWS };
@@ -219,7 +224,8 @@ impl Draw<'_> {
     }
 
     fn query(&mut self) -> Query {
-        // A template for all names, or a query with a token, would change the results that the hostile client expects.
+        // The hostile client of the access control workload expects certain results. A catch-all template or a query
+        // with a token would change these results.
         let is_alone = !self.world.plan.has_access_control();
         let mut name = self.text(&["geo", "geo-", "geo-", "geo-db", "GEO-web", "near.db", "", ""]);
         let is_template = self.rng.one_in(2) && (is_alone || !name.is_empty());
@@ -267,7 +273,7 @@ impl Draw<'_> {
         }
     }
 
-    /// Returns an execution or explanation of a prepared query, or a read of the catalog.
+    /// Returns a request that executes or explains a prepared query, or that reads the catalog.
     pub(super) fn read(&mut self) -> Request {
         let consistency = *self.rng.pick(&[Consistency::Default, Consistency::Consistent, Consistency::Stale]);
         let read = ReadOptions { consistency, ..ReadOptions::default() };

@@ -1,5 +1,6 @@
-//! Service discovery on a catalog that keeps changing: DNS questions of every kind, prepared queries with all their fields, and
-//! catalog reads with `?near`, in the local datacenter and in others. The models in `check::names` judge every response.
+//! A workload for service discovery on a constantly changing catalog. It sends DNS questions of every type, prepared
+//! queries that use every field, and catalog reads with `?near`, to local and remote datacenters. The models in
+//! `check::names` check every response.
 
 mod draw;
 mod questions;
@@ -46,17 +47,18 @@ pub(super) const KIND: Kind = Kind {
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The most calls that may be open, so that they do not pile up during an outage.
-const MOST_OPEN: usize = 24;
+/// The maximum number of pending calls, which keeps calls from piling up during an outage.
+const MAX_OPEN_CALLS: usize = 24;
 
-/// The number of consecutive results in catalog order that cannot be chance.
-const MOST_UNSHUFFLED: u32 = 40;
+/// The limit on consecutive results in catalog order. At this limit, the workload concludes that results are not
+/// shuffled.
+const MAX_UNSHUFFLED: u32 = 40;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Settings {
     /// The longest pause between two calls.
     pause_ms: u64,
-    /// The share of calls that write.
+    /// The percentage of calls that are writes.
     write_percent: u64,
     /// Whether one service gets hundreds of instances.
     has_crowd: bool,
@@ -71,7 +73,7 @@ impl Settings {
 }
 
 counts! {
-    /// Responses that the models have judged.
+    /// Counts of the responses that the models have checked.
     Lookups {
         /// DNS answers with records.
         answers: "DNS answers",
@@ -81,7 +83,7 @@ counts! {
         executed: "executions",
         /// Executions that found instances in another datacenter.
         failovers: "failovers",
-        /// Executions that a view answered.
+        /// Executions that were served from a read-only view.
         on_view: "executions on views",
         /// Writes of prepared queries that succeeded.
         stored: "query writes",
@@ -91,11 +93,11 @@ counts! {
 /// The purpose of an open call.
 #[derive(Debug)]
 enum Open {
-    /// A write to the catalog, with the commit index at its start.
+    /// A catalog write, with the commit index at the time it was sent.
     CatalogWrite(Index),
-    /// A write of prepared queries, with a part of the error that it must cause.
+    /// A write of a prepared query, with a substring of the expected error if the query is invalid.
     QueryWrite(Option<&'static str>),
-    /// A read, with the address of its client.
+    /// A read, with the client's address.
     Read(Option<IpAddr>),
     Dns(Box<(Resolution, Query)>),
 }
@@ -114,7 +116,7 @@ struct Names {
 impl Names {
     fn send(&mut self, world: &mut World) -> CheckOutcome {
         let host = self.rng.below(world.host_count() as u64) as usize;
-        // An empty catalog would make all answers alike.
+        // Write more often at first, because an empty catalog would make all answers the same.
         let is_write = self.rng.percent(if self.counts.answers < 10 { 60 } else { self.settings.write_percent });
         let (choice, committed) = (self.rng.below(6), world.record.model.applied());
         let mut draw = Draw { rng: &mut self.rng, world };
@@ -148,7 +150,7 @@ impl Names {
         Ok(())
     }
 
-    fn judge_read(&mut self, world: &World, call: &OpenCall, client: Option<IpAddr>, reply: Reply) -> CheckOutcome {
+    fn check_read(&mut self, world: &World, call: &OpenCall, client: Option<IpAddr>, reply: Reply) -> CheckOutcome {
         let (request, config) = (call.call.request.unwrapped(), &world.hosts[call.host].config);
         let (datacenter, agent) = (call.call.datacenter.as_deref().unwrap_or(&config.datacenter), config.name.as_str());
         let is_cached = matches!(call.call.request, Request::Cached(_));
@@ -175,21 +177,21 @@ impl Names {
                     && !response.is_long(),
                 "catalog/response-cost",
                 [Host(call.host)],
-                "a response with {} rows from a read-only view is classified as long, or does not share the store's \
-                 rows",
+                "a response with {} rows from a read-only view either is wrongly classified as expensive to encode \
+                 (`is_long`), or copies the store's rows instead of sharing them",
                 rows.len()
             );
         }
         if let Response::Executed(read) = &response {
             self.counts.executed += u64::from(!read.value.instances.is_empty());
             self.counts.failovers += u64::from(read.value.datacenter != datacenter);
-            // The instances of one node are equally far from any origin, so they are always shuffled.
+            // Instances on the same node have the same distance from any origin, so they are always shuffled.
             let mut neighbors = read.value.instances.windows(2).filter(|pair| pair[0].node == pair[1].node);
             if let Some(pair) = neighbors.next().filter(|_| !is_cached) {
                 self.unshuffled = if pair[0].service.id < pair[1].service.id { self.unshuffled + 1 } else { 0 };
             }
             require!(
-                self.unshuffled < MOST_UNSHUFFLED,
+                self.unshuffled < MAX_UNSHUFFLED,
                 "query/random-order",
                 [],
                 "prepared queries do not shuffle their results"
@@ -234,10 +236,10 @@ impl Workload for Names {
         if !world.has_clients() {
             return Ok(());
         }
-        // A pause of zero makes bursts of calls.
+        // Zero-length pauses produce bursts of calls.
         let pause = if self.rng.one_in(4) { 0 } else { self.rng.between(1, self.settings.pause_ms.max(1)) };
         world.set_timer(Duration::from_millis(pause), 0);
-        if self.open.len() < MOST_OPEN { self.send(world) } else { Ok(()) }
+        if self.open.len() < MAX_OPEN_CALLS { self.send(world) } else { Ok(()) }
     }
 
     fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
@@ -252,7 +254,7 @@ impl Workload for Names {
                 check_write(Window { world, since: call.invoked, is_stale: true }, request, flaw, &reply)
             }
             (Open::CatalogWrite(_) | Open::QueryWrite(_), _) => Ok(()),
-            (Open::Read(client), _) => self.judge_read(world, &call, client, reply),
+            (Open::Read(client), _) => self.check_read(world, &call, client, reply),
             (Open::Dns(open), _) => {
                 let (resolution, query) = *open;
                 self.handle_dns_reply(world, resolution, &query, &reply)

@@ -1,4 +1,5 @@
-//! The generator of DNS questions. It draws the meaning of a name first, and then one of its spellings.
+//! Generates random DNS questions. The generator first picks the object to look up, and then one of the ways to write
+//! that object's name.
 
 use std::net::IpAddr;
 
@@ -11,7 +12,7 @@ use crate::kernel::rng::RngExt as _;
 const KINDS: [Kind; 10] =
     [Kind::A, Kind::Aaaa, Kind::Cname, Kind::Srv, Kind::Txt, Kind::Ptr, Kind::Soa, Kind::Ns, Kind::Any, Kind::Other];
 
-/// Names outside the domain. The parents of reverse names exist (RFC 9156).
+/// Names outside the cluster's domain. The parent domains of reverse lookup names count as existing (RFC 9156).
 const OUTSIDE: [(&str, Code); 10] = [
     ("example.org", Code::Refused),
     ("web.service.notconsul", Code::Refused),

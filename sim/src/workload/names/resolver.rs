@@ -1,4 +1,4 @@
-//! Drives [`lictor_core::dns`] as the DNS server of the runtime does, and checks each step.
+//! Drives [`lictor_core::dns`] in the same way as the runtime's DNS server, and checks each step.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -16,13 +16,14 @@ use crate::check::names::queries::Execution;
 use crate::kernel::{Ask, World};
 use crate::require;
 
-/// The most reads for one name: one that is too stale, one for the name, and one for its children.
-const MOST_READS: usize = 3;
+/// The maximum number of reads per lookup. A lookup may discard one read as too stale, and then read the name and the
+/// name's children.
+const MAX_READS: usize = 3;
 
-/// The number of rows from which on the server must not handle a lookup on a shared thread.
-const MANY: usize = 256;
+/// The row count at which a lookup counts as large. The server must not handle a large lookup on a shared thread.
+const LARGE_ROW_COUNT: usize = 256;
 
-/// A question that has no answer yet.
+/// A DNS lookup in progress.
 #[derive(Debug)]
 pub(super) struct Resolution {
     host: usize,
@@ -74,12 +75,12 @@ impl Names {
         let consistency = if resolution.is_stale { Consistency::Stale } else { Consistency::Default };
         resolution.reads += 1;
         require!(
-            resolution.reads <= MOST_READS
+            resolution.reads <= MAX_READS
                 && call.request.read_options().is_none_or(|read| read.consistency == consistency)
                 && call.token == Some(token.unwrap_or_default()),
             "dns/expected-read",
             [],
-            "read number {} of the lookup of {name} is {call:?}, expected at most {MOST_READS} reads, each with the \
+            "read number {} of the lookup of {name} is {call:?}, expected at most {MAX_READS} reads, each with the \
              DNS token and the consistency {consistency:?}",
             resolution.reads
         );
@@ -91,7 +92,8 @@ impl Names {
         Ok(())
     }
 
-    /// Tries to execute a prepared query on the published view. The kernel tries the view for all other reads.
+    /// Tries to execute a prepared query on the published view. Only prepared queries need this step, because the
+    /// simulator's kernel already tries all other reads on the view.
     fn execute_on_view(
         &mut self,
         world: &World,
@@ -104,7 +106,7 @@ impl Names {
         let Some(view) = target.view.as_ref().filter(|_| runs) else { return Ok(None) };
         let (store, is_slow) = (view.store(), view.goes_through_much(&call.request));
         let services = || store.nodes().flat_map(|node| store.services_of(&node.name));
-        let is_crowded = |name: &str| services().filter(|service| service.name == name).count() >= MANY;
+        let is_crowded = |name: &str| services().filter(|service| service.name == name).count() >= LARGE_ROW_COUNT;
         let reply = view.execute(target.clock.local(world.now()), call, &mut self.rng);
         let must_be_slow = match (&asked.subject, &reply) {
             (Subject::Service(name, _), _) => is_crowded(name),
@@ -112,17 +114,19 @@ impl Names {
             _ => false,
         };
         require!(
-            if is_slow { services().count() >= MANY } else { !must_be_slow },
+            if is_slow { services().count() >= LARGE_ROW_COUNT } else { !must_be_slow },
             "dns/slow-lookups",
             [Host(host)],
-            "`goes_through_much` is {is_slow} for {call:?}, with {} instances in the catalog",
+            "the DNS lookup {call:?} is misclassified: `goes_through_much` (whether the lookup is expensive) is \
+             {is_slow}, with {} instances in the catalog",
             services().count()
         );
         require!(
             !matches!(&reply, Some(Ok(Response::Executed(read))) if read.value.instances.is_empty()),
             "query/view-leaves-failover",
             [Host(host)],
-            "the read-only view answered {call:?} with no instances instead of leaving the failover to the agent"
+            "the read-only view answered {call:?} with no instances, instead of passing the query to the agent for \
+             failover to another datacenter"
         );
         self.counts.on_view += u64::from(reply.is_some());
         Ok(reply)
@@ -149,7 +153,12 @@ impl Names {
             Ok(response) => (rows_of(response).map_or(0, |rows| rows.len()), response.clone().meta_mut().copied()),
             Err(_) => (0, None),
         };
-        require!(dns::is_large(reply) == (rows >= MANY), "dns/slow-lookups", [], "`is_large` is wrong for {rows} rows");
+        require!(
+            dns::is_large(reply) == (rows >= LARGE_ROW_COUNT),
+            "dns/slow-lookups",
+            [],
+            "`dns::is_large` misclassifies a reply with {rows} rows"
+        );
         let is_too_stale = *is_stale && meta.is_some_and(|meta| meta.last_contact > self.options.max_stale);
         let answer = |rng: &mut Rng| query.clone().answer(&self.options, reply.clone(), rng);
         let lookup = answer(&mut self.rng);
@@ -157,19 +166,25 @@ impl Names {
             !is_too_stale || matches!(lookup, Lookup::Ask(_)),
             "dns/max-stale",
             [Host(*host)],
-            "{name} was answered from a read with {meta:?}, which exceeds `max_stale`"
+            "the DNS query for {name} was answered from data that is older than `max_stale` allows: {meta:?}"
         );
         let is_shuffled = matches!(reply, Ok(Response::HealthOf(_))) && asked.question.kind == Kind::Srv;
         if is_shuffled && matches!(&lookup, Lookup::Answer(found) if found.answers.len() > 1) {
             let varies = (0..1_000).any(|seed| answer(&mut Rng::seeded(seed)) != lookup);
-            require!(varies, "dns/random-order", [], "the instances of {name} are always in the same order");
+            require!(
+                varies,
+                "dns/random-order",
+                [],
+                "DNS answers for {name} always list the instances in the same order, instead of shuffling them"
+            );
         }
         resolution.is_stale &= !is_too_stale;
         self.advance(world, resolution, lookup, Some(reply))
     }
 }
 
-/// Completes an answer through a simulated recursor, and checks that each external host gains exactly its addresses.
+/// Completes an answer by using a simulated recursor. Checks that the answer gains exactly the addresses of its
+/// external hosts.
 fn check_following(question: &Question, answer: Answer) -> CheckOutcome {
     let record = |name: &str, kind| {
         let data = match kind {

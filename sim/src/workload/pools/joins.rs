@@ -1,4 +1,4 @@
-//! Join requests with every form of address, and a model of their replies.
+//! Generates join requests with every form of address, and models their replies.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -7,24 +7,24 @@ use lictor_core::error::Busy;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
-use crate::kernel::abroad::outer_ip;
 use crate::kernel::host::address;
+use crate::kernel::remote::outer_ip;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{OpenCall, World};
 
-/// Most addresses in one request.
+/// Maximum number of addresses in one request.
 const MAX_ADDRESSES: usize = 256;
-/// Most joins that one pool of an agent runs at a time.
+/// Maximum number of concurrent joins per agent and pool.
 pub(super) const MAX_JOINS: usize = 64;
 /// A host number that no plan of this workload uses.
 const UNUSED_HOST: usize = 200;
-/// Shortest time after which a lookup can time out, allowing for a fast clock.
+/// The shortest possible timeout of a name lookup, allowing for a fast clock.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What an address in a request refers to.
+/// The target of an address in a join request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Target {
-    /// The agent that is asked.
+    /// The agent that receives the request.
     Own,
     /// Another agent of the same datacenter.
     Local(IpAddr),
@@ -40,11 +40,11 @@ enum Target {
 #[derive(Clone, Debug)]
 pub(super) struct Join {
     pub(super) wan: bool,
-    /// Each address as it is written, with its meaning. No two addresses refer to the same agent.
+    /// The text of each address, with its target. No two addresses refer to the same agent.
     targets: Vec<(String, Target)>,
 }
 
-/// Writes an address in one of the forms that a user may choose.
+/// Formats an address as a user might write it. The notation is chosen at random.
 fn spell(rng: &mut Rng, at: SocketAddr, name: &str) -> String {
     match rng.below(4) {
         0 => at.to_string(),
@@ -55,12 +55,12 @@ fn spell(rng: &mut Rng, at: SocketAddr, name: &str) -> String {
 }
 
 impl Join {
-    /// Draws a request for the agent on `host`.
+    /// Generates a join request for the agent on `host`.
     pub(super) fn draw(rng: &mut Rng, world: &mut World, host: usize) -> Self {
         let (wan, here) = (rng.one_in(2), world.datacenter_number());
         let mut targets = Vec::new();
         if wan {
-            let directory = world.abroad_mut().map(|abroad| abroad.directory.clone()).unwrap_or_default();
+            let directory = world.remote_mut().map(|remote| remote.directory.clone()).unwrap_or_default();
             for (there, servers) in directory.iter().enumerate() {
                 for (other, ip) in servers.iter().enumerate() {
                     let target = match (there == here, other == host) {
@@ -105,7 +105,8 @@ impl Join {
         self.targets.iter().filter(|(_, target)| is_such(target)).count()
     }
 
-    /// Returns whether a reply is possible. `is_burst` says whether the agent may be at its limit of joins.
+    /// Returns whether the model allows `reply`. `is_burst` is true if the agent may have reached its limit of
+    /// concurrent joins.
     pub(super) fn allows(&self, world: &World, call: &OpenCall, reply: &Reply, is_burst: bool) -> bool {
         let config = &world.hosts[call.host].config;
         if self.wan && !config.server {

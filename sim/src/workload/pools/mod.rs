@@ -1,4 +1,4 @@
-//! An operator who joins agents, makes them leave, and forces members out, in the LAN pool and in the WAN pool.
+//! A workload in which an operator sends join, leave and force-leave requests, for both the LAN pool and the WAN pool.
 
 mod joins;
 
@@ -26,7 +26,7 @@ use crate::require;
 use crate::stats::{Counts, counts};
 use joins::{Join, MAX_JOINS};
 
-/// Kind of this workload.
+/// The registry entry of the `pools` workload.
 pub(crate) const KIND: Kind = Kind {
     key: "pools",
     draw: |rng, _| json(&Settings::draw(rng)),
@@ -35,9 +35,9 @@ pub(crate) const KIND: Kind = Kind {
 
 /// A name that no member has.
 const UNKNOWN_NODE: &str = "unknown";
-/// Longest wait of a leaving leader for its successor.
+/// Maximum time that a leaving leader waits for its successor.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest wait of a leaving server for its removal from raft.
+/// Maximum time that a leaving server waits to be removed from raft.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The faults that can slow down an agent or its disk.
 const SLOW_FAULTS: [&str; 7] = [
@@ -57,9 +57,9 @@ struct Settings {
     pause_ms: u64,
     /// Timeout of each step of a leave, in both pools.
     leave_timeout_ms: u64,
-    /// Most queued broadcasts in the WAN pool.
+    /// Maximum number of queued broadcasts in the WAN pool.
     queue_depth: usize,
-    /// Most new members that one packet may add to the WAN pool.
+    /// Maximum number of new members that one packet may add to the WAN pool.
     max_newcomers: usize,
 }
 
@@ -75,7 +75,7 @@ impl Settings {
 }
 
 counts! {
-    /// Requests about the members of gossip pools.
+    /// Counts of the operator's membership requests.
     Requests {
         /// Joins that reached an agent.
         joined: "joins",
@@ -88,7 +88,8 @@ counts! {
     }
 }
 
-/// The number of requests to prune each member in all datacenters, by the member's WAN name.
+/// The number of prune requests for each member, keyed by the member's name in the WAN pool. The counts include all
+/// datacenters.
 #[derive(Debug, Default)]
 struct Pruned(BTreeMap<String, usize>);
 
@@ -96,7 +97,7 @@ struct Pruned(BTreeMap<String, usize>);
 #[derive(Debug)]
 enum Pending {
     Join(Join),
-    /// `before` has the member in the LAN pool and in the WAN pool at the time of the request.
+    /// A force-leave. `before` holds the member's state in the LAN pool and in the WAN pool at the time of the request.
     ForceLeave {
         node: String,
         prune: bool,
@@ -107,11 +108,11 @@ enum Pending {
     Keyring,
 }
 
-/// Scheduled step.
+/// A scheduled step of the operator.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Request,
-    /// The leave that this call has started must be over.
+    /// The deadline of a leave expires. The field is the call that started the leave.
     LeaveDeadline(CallId),
 }
 
@@ -124,12 +125,13 @@ struct Operator {
     open: BTreeMap<CallId, Pending>,
     /// The hosts that have received a burst of joins.
     flooded: BTreeSet<usize>,
-    /// The leaving servers that have had another live WAN member since they were asked to leave.
+    /// The leaving servers that must announce their leave in the WAN pool. A server is exempt if, at any point since
+    /// the leave request, it saw no other live WAN member.
     must_announce: BTreeSet<usize>,
     counts: Requests,
 }
 
-/// Returns the members that `node` names in the LAN pool and in the WAN pool of the agent on `host`.
+/// Returns the member named `node` in the LAN pool and in the WAN pool, as seen by the agent on `host`.
 fn members_named(world: &World, host: usize, node: &str) -> [Option<Member>; 2] {
     let Some(agent) = world.agent(host) else { return [None, None] };
     let find = |pool: &Gossip, name: &str| pool.member(name).filter(|member| member.name != *pool.name()).cloned();
@@ -137,7 +139,8 @@ fn members_named(world: &World, host: usize, node: &str) -> [Option<Member>; 2] 
     [find(agent.gossip(), node), agent.wan().and_then(|wan| find(wan, &wan_name).or_else(|| find(wan, node)))]
 }
 
-/// Returns whether a member's state shows a forced leave, or a later refutation.
+/// Returns whether a member's state reflects a forced leave. The state must show either the forced leave or the
+/// member's later refutation of it.
 fn is_forced_out(before: &Member, after: Option<&Member>, prune: bool) -> bool {
     let Some(after) = after.filter(|after| after.incarnation == before.incarnation) else { return true };
     match before.status() {
@@ -176,7 +179,7 @@ impl Operator {
         let pause = Duration::from_millis(self.rng.between(1, self.settings.pause_ms));
         self.timers.set(world, pause, Step::Request);
         let host = self.rng.below(world.host_count() as u64) as usize;
-        // The checkers of mild schedules expect no other disturbance.
+        // With a mild fault schedule, the checkers expect no other disturbance.
         let may_disturb = world.phase() == Phase::Faults && Severity::of(&world.plan.faults) == Severity::Full;
         match self.rng.below(16) {
             0 if may_disturb => self.leave(world, host),
@@ -217,7 +220,8 @@ impl Operator {
     }
 
     fn leave(&mut self, world: &mut World, host: usize) {
-        // The only server of a secondary datacenter finds the others again through `retry_join`.
+        // The only server of a secondary datacenter may leave, because it reconnects to the others through
+        // `retry_join`.
         let is_sole_server = world.plan.servers() == 1 && !world.is_primary();
         let Some(agent) = world.agent(host).filter(|_| world.hosts[host].leaving.is_none()) else { return };
         // With access control, the request could be rejected because no server resolves its token.
@@ -231,7 +235,8 @@ impl Operator {
         world.hosts[host].leaving = Some((Duration::from_millis(self.rng.below(8_000)), Return::Same));
         let may_lead = world.agent(host).is_some_and(|agent| agent.raft().is_leader());
         let Some(id) = self.ask(world, host, Ask::new(Request::Leave), Pending::Leave) else { return };
-        // A candidate may win its election before it handles the request.
+        // Allow time for a leadership transfer even if there is no leader. The server may be a candidate that wins its
+        // election before it handles the request.
         let transfer = if may_lead || world.leader().is_none() { TRANSFER_TIMEOUT } else { Duration::ZERO };
         let announcement = Duration::from_millis(self.settings.leave_timeout_ms) * 2;
         let limit = transfer + announcement + REMOVAL_TIMEOUT + Duration::from_secs(2);
@@ -244,7 +249,7 @@ impl Operator {
             world.plan.faults.iter().any(|fault| SLOW_FAULTS.contains(&fault.fault.name())),
             "pools/leave-ends",
             [Host(call.host)],
-            "{} is still leaving after {:?}, although every step of the leave has timed out",
+            "{} has not finished leaving the cluster after {:?}, although every step of the leave has timed out",
             name(call.host),
             world.now().since(call.invoked)
         );
@@ -297,7 +302,7 @@ impl Workload for Operator {
         let leave_timeout = Duration::from_millis(self.settings.leave_timeout_ms);
         config.gossip.options.leave_timeout = leave_timeout;
         if let Some(options) = config.wan.as_mut().map(|wan| &mut wan.options) {
-            // Short suspicions let servers fail within the fault phase.
+            // Short suspicion timeouts let gossip declare servers failed before the fault phase ends.
             (options.leave_timeout, options.suspicion_mult, options.suspicion_max_mult) = (leave_timeout, 2, 1);
             (options.queue_depth, options.max_newcomers) = (self.settings.queue_depth, self.settings.max_newcomers);
         }
@@ -321,14 +326,14 @@ impl Workload for Operator {
         let (Some(pending), Answer::Reply(reply)) = (self.open.remove(&id), answer) else { return Ok(()) };
         let (host, is_leaving) = (call.host, world.hosts[call.host].leaving.is_some());
         let has_stopped = world.agent(host).is_none();
-        let is_excused = match &reply {
+        let is_allowed_error = match &reply {
             Err(Error::Leaving) => is_leaving || has_stopped,
             Err(Error::JoinFailed(_) | Error::Invalid(_) | Error::NotAServer | Error::NoWan) | Ok(_) => false,
             // The management token works only while a server can resolve it.
             Err(_) => world.plan.has_access_control(),
         };
         match pending {
-            _ if is_excused => {}
+            _ if is_allowed_error => {}
             Pending::Join(join) => {
                 self.counts.joined += u64::from(reply.is_ok());
                 self.counts.join_errors += u64::from(reply.is_err());
@@ -350,7 +355,7 @@ impl Workload for Operator {
                 matches!(reply, Ok(Response::Done(true))),
                 "pools/leave-succeeds",
                 [Host(host)],
-                "{} answered a leave request with {reply:?}",
+                "{} answered a request to leave the cluster with {reply:?}, expected success",
                 name(host)
             ),
             Pending::Keyring => require!(
@@ -367,7 +372,7 @@ impl Workload for Operator {
     fn handle_notice(&mut self, world: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
         let Some(wan) = world.agent(host).and_then(|agent| agent.wan()) else { return Ok(()) };
         match notice {
-            // A member that is alone has nobody to tell.
+            // The last live member has nobody to announce its leave to.
             Notice::Wan(PoolEvent::Failed { .. } | PoolEvent::Left { .. }) if wan.live() <= 1 => {
                 self.must_announce.remove(&host);
             }
@@ -378,7 +383,7 @@ impl Workload for Operator {
                     status == Some(Status::Left),
                     "pools/leaves-wan",
                     [Host(host)],
-                    "{} stops while its own status in the WAN pool is {status:?}",
+                    "{} stopped while its status in the WAN pool was {status:?}, expected `Left`",
                     name(host)
                 );
             }

@@ -1,4 +1,4 @@
-//! Compares what the client library tells its callers with the committed log.
+//! Compares the committed log with the results that the client library returns to its callers.
 
 use std::collections::BTreeMap;
 
@@ -15,24 +15,24 @@ use crate::kernel::oracle::session::End;
 use crate::stats::{Counts, counts};
 use crate::violation::Violation;
 
-/// Time without faults in which some guest must hold the lock, and some guest a slot. It covers the expiry of a dead
-/// holder's session, the lock delay, and the retries of a waiter.
+/// The time limit for acquiring the lock or a semaphore slot when there are no faults. The limit covers the expiry of a
+/// dead holder's session, the lock delay, and a waiter's retries.
 pub(crate) const RECOVERY: Duration = Duration::from_secs(45);
 
-/// Time without faults in which a blocking query must report a change.
+/// The time limit for a blocking query to report a change when there are no faults.
 const NOTICE: Duration = Duration::from_secs(20);
 
-/// Time that a running guest gets to poll its tasks.
+/// The time allowed for a running guest to poll its tasks.
 const SLACK: Duration = Duration::from_millis(100);
 
 counts! {
-    /// What the client library did.
+    /// Counts of the client library's results.
     RecipeCounts {
-        /// Guards of the lock.
+        /// Successful acquisitions of the lock.
         locks: "locks acquired",
-        /// Guards of the semaphore.
+        /// Successful acquisitions of a semaphore slot.
         slots: "slots acquired",
-        /// Guards that reported a loss.
+        /// Guards that reported the loss of their lock or slot.
         losses: "losses noticed",
         /// Changes that watches reported.
         changes: "changes watched",
@@ -41,7 +41,7 @@ counts! {
     }
 }
 
-/// A violation, with the guest and the key whose story explains it.
+/// A violation, with the affected guest and a key. The key's history explains the violation.
 #[derive(Debug)]
 pub(super) struct Finding {
     pub(super) violation: Box<Violation>,
@@ -52,7 +52,7 @@ pub(super) struct Finding {
 /// The state of one guest's watch.
 #[derive(Clone, Copy, Debug, Default)]
 struct Watch {
-    /// The modify index of the last report. It is 0 for a missing key.
+    /// The modify index that the watch last reported, which is 0 if the key did not exist.
     seen: Option<Index>,
     /// The earliest time at which the watch sends its next request.
     resumes_at: Instant,
@@ -62,7 +62,8 @@ struct Watch {
 pub(super) struct Judge {
     settings: Settings,
     watches: BTreeMap<usize, Watch>,
-    /// By key, the last time at which a guest held it or could not create a session.
+    /// The time of the last progress on each key. Progress means that a guest either held the key or failed to create a
+    /// session.
     last_progress: BTreeMap<&'static str, Instant>,
     counts: RecipeCounts,
 }
@@ -72,12 +73,12 @@ impl Judge {
         Self { settings, watches: BTreeMap::new(), last_progress: BTreeMap::new(), counts: RecipeCounts::default() }
     }
 
-    /// Returns the counts, unless the plan has no guests of this workload.
+    /// Returns the counts, or `None` if the plan has no guests for this workload.
     pub(super) fn counts(&self) -> Option<Counts> {
         (!self.settings.clients.is_empty()).then(|| self.counts.named())
     }
 
-    /// Returns the time after which all sessions and lock delays have ended.
+    /// Returns how long it can take for all sessions and lock delays to end.
     pub(super) fn time_to_unlock(&self) -> Duration {
         let longest = (TTL * 2 + Duration::from_millis(MAX_LOCK_DELAY_MS)) * 11 / 10 + Duration::from_secs(8);
         if self.settings.clients.is_empty() { Duration::ZERO } else { longest }
@@ -128,7 +129,8 @@ impl Judge {
         Ok(())
     }
 
-    /// Checks that the log has granted what `acquire` returned, and that the semaphore is within its limit.
+    /// Checks a guard that `acquire` returned. The committed log must confirm the acquisition, and the semaphore must
+    /// be within its limit.
     fn check_acquired(
         &mut self,
         world: &World,
@@ -170,7 +172,8 @@ impl Judge {
         Ok(())
     }
 
-    /// Checks a guard whose `lost` has not completed: it holds the lock, or cannot know yet that it does not.
+    /// Checks a guard that has not reported a loss through its `lost` future. The guard must still hold the lock,
+    /// unless the guard has had no chance to notice the loss.
     fn check_holding(
         &mut self,
         world: &World,
@@ -182,7 +185,8 @@ impl Judge {
         let (model, key, now) = (&world.record.model, self.key(guest), world.now());
         let fail = |rule, text: String| Err(self.finding(guest, rule, &text));
         if let Some((index, why)) = model.sessions.record(session).and_then(|record| record.ended) {
-            // No renewal that was sent after the end can succeed. A session expires later than its guard, in any case.
+            // A renewal cannot succeed after the session has ended, so the guard must notice the loss within one TTL.
+            // If the session expired, the guard must have given up before the expiry.
             let ended = world.record.committed_at(index);
             let deadline = if why == End::Expired { ended } else { ended + TTL };
             if !is_lost && now > deadline {
@@ -210,7 +214,8 @@ impl Judge {
         Ok(())
     }
 
-    /// Returns the entry that deleted the lock of a live session, or `None` if the session is still a holder.
+    /// Returns the index of the log entry that deleted a live session's lock. Returns `None` if the session still holds
+    /// the lock.
     ///
     /// Fails if the session lost its lock or slot in any other way.
     fn eviction(&self, world: &World, guest: usize, session: SessionId) -> Result<Option<Index>, Finding> {
@@ -225,7 +230,7 @@ impl Judge {
         }
     }
 
-    /// Checks that a watch reports only committed values, each once, and in order.
+    /// Checks that a watch reports only committed values, in order and without duplicates.
     fn check_change(&mut self, world: &World, guest: usize, entry: Option<&(Index, Bytes)>) -> Result<(), Finding> {
         self.counts.changes += 1;
         let index = entry.map_or(Index(0), |(index, _)| *index);
@@ -282,27 +287,28 @@ impl Judge {
     }
 }
 
-/// Returns the time from which the cluster must work normally, once the faults have ended.
+/// Returns the deadline for the cluster to work normally again after the faults.
 ///
-/// There is no such time if agents must first find servers or be added as servers, because that can take minutes.
+/// Returns `None` if agents may first have to find servers or be added as servers, because that can take minutes.
 fn calm_since(world: &World) -> Option<Instant> {
     let since = world.record.liveness_since.filter(|_| !world.is_operated && !world.has_client_agents());
     since.map(|since| since + world.settling_time())
 }
 
-/// Returns the sessions that a semaphore's record lists.
+/// Returns the sessions that a semaphore's record lists as holders.
 fn holders(record: &Row) -> Vec<SessionId> {
     let record: serde_json::Value = serde_json::from_slice(&record.value).unwrap_or_default();
     let ids = record["Holders"].as_object().into_iter().flat_map(|holders| holders.keys());
     ids.filter_map(|id| id.parse().ok().map(SessionId)).collect()
 }
 
-/// Returns whether a row of the lock or of the semaphore's record names the session as a holder.
+/// Returns whether `row` names the session as a holder. The row is a version of either the lock's key or the
+/// semaphore's record.
 fn holds(key: &str, row: &Row, session: SessionId) -> bool {
     if key == LOCK { row.held().is_some_and(|(holder, _)| holder == session) } else { holders(row).contains(&session) }
 }
 
-/// Returns the index of the last version of `key` that names the session as a holder.
+/// Finds the last version of `key` that names the session as a holder, and returns that version's index.
 fn last_held(model: &Model, key: &'static str, session: SessionId) -> Option<Index> {
     let mut versions = model.versions(key.as_bytes()).iter().rev();
     versions

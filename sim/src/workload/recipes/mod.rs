@@ -1,7 +1,7 @@
 //! Runs the locks, semaphores and watches of the client library as [guests](crate::guest).
 //!
-//! The programs report what the library tells them. The judge compares those reports with the committed log. The guests
-//! run on the kernel's executor, so the trace is the same with and without madsim.
+//! The guest programs report the results that they get from the library, and `Judge` compares these reports with the
+//! committed log. The guests run on the kernel's executor, so the trace is the same with and without madsim.
 
 mod judge;
 mod programs;
@@ -19,7 +19,7 @@ use judge::{Finding, Judge};
 use programs::{FENCED, LOCK, Reports};
 use settings::{Role, Settings};
 
-/// Kind of this workload.
+/// The registry entry of this workload.
 pub(crate) const KIND: Kind = Kind {
     key: guest::KEY,
     draw: |rng, cluster| json(&Settings::draw(rng, cluster)),
@@ -68,7 +68,7 @@ impl Workload for Recipes {
         self.guests.begin(world)
     }
 
-    /// Guests run only in this function, so each report is judged at the instant at which it was made.
+    /// Runs the guests. Guests run only in this function, so each report is checked at the instant when it is made.
     fn handle_timer(&mut self, world: &mut World, timer: u64) -> CheckOutcome {
         self.guests.handle_timer(world, timer)?;
         for (guest, report) in self.reports.take() {
@@ -91,7 +91,7 @@ impl Workload for Recipes {
     }
 
     fn time_to_finish(&self, world: &World) -> Duration {
-        // A guest may not have learned of its last session, which then exists all the same.
+        // A guest's last session may exist even if the guest never received its ID.
         self.guests.time_to_finish(world).max(self.judge.time_to_unlock())
     }
 

@@ -18,10 +18,10 @@ pub(super) const SEMAPHORE: &str = "recipes/semaphore";
 pub(super) const RECORD: &str = "recipes/semaphore/.lock";
 pub(super) const WATCHED: &str = "recipes/watched";
 
-/// Time between two steps of a holder, and before the next attempt to acquire.
+/// The time between a holder's steps, and between attempts to acquire the lock or a slot.
 const STEP: Duration = Duration::from_secs(1);
 
-/// What the library has told a program.
+/// A result that a guest program has received from the client library.
 #[derive(Clone, Debug)]
 pub(super) enum Report {
     /// `acquire` returned a guard. A lock's guard has a fencing token.
@@ -34,13 +34,14 @@ pub(super) enum Report {
     Lost { session: SessionId },
     /// A watch was created.
     WatchStarted,
-    /// A watch reported the key's modify index and value, or that the key does not exist.
+    /// A watch reported a change. The field holds the key's modify index and value, or `None` if the key does not
+    /// exist.
     Changed(Option<(Index, bytes::Bytes)>),
-    /// A watch failed, and retries after this delay.
+    /// A watch failed and will retry after this delay.
     WatchFailed(Duration),
 }
 
-/// The reports of all guests that have not been judged.
+/// The queue of unchecked reports from all guests.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reports(Arc<Mutex<Vec<(usize, Report)>>>);
 
@@ -93,7 +94,7 @@ impl Context {
     async fn contend(&self, guest: &Guest, role: Role) {
         let (client, options) = (guest.client(), || self.options.clone());
         for attempt in 0_u64.. {
-            // Every third attempt has a timeout, to exercise the code that gives up.
+            // Every third attempt has a timeout, to exercise cancellation.
             let timeout = if attempt % 3 == 2 { STEP * 4 } else { Duration::MAX };
             let acquired = match role {
                 Role::Locker => client.lock(LOCK).with(options()).acquire_within(timeout).await,
@@ -102,7 +103,8 @@ impl Context {
             match acquired {
                 Ok(Some(guard)) => {
                     self.hold(guest, &guard).await;
-                    // Dropping the guard releases the lock too. After a failure, the session expires.
+                    // In the other attempts, dropping the guard releases the lock. If the release fails, the session
+                    // expires.
                     if attempt % 2 == 0 {
                         let _ = guard.release().await;
                     }
@@ -114,7 +116,7 @@ impl Context {
         }
     }
 
-    /// Works until the period is over or the guard reports a loss.
+    /// Uses the lock or slot until the period ends or the guard reports a loss.
     async fn hold(&self, guest: &Guest, guard: &Guard) {
         let client = guest.client();
         let session = SessionId(guard.session().parse().expect("a session ID should be a UUID"));
@@ -127,11 +129,11 @@ impl Context {
                 return self.report(Report::Lost { session });
             }
             self.report(Report::Holding { session, is_lost: guard.is_lost() });
-            // The write ignores `is_lost` on purpose: the fence alone must keep a former holder out.
+            // The write deliberately ignores `is_lost`: the fence alone must reject a former holder.
             if let Some(token) = token {
                 let write = client.txn([guard.fence(), Op::set(FENCED, token.to_string())]);
                 let _ = client.timeout(STEP * 2, write).await;
-                // After a pause, this runs before the guard's background task does.
+                // After a pause, this check runs before the guard's background task.
                 if !guard.is_lost() {
                     self.report(Report::Holding { session, is_lost: false });
                 }
@@ -159,7 +161,8 @@ impl Context {
     async fn publish(&self, client: &Client) {
         loop {
             client.sleep(self.period).await;
-            // The second write often lands between a watch's response and its next request.
+            // The second write often happens after a watch has received its response and before it sends the next
+            // request.
             for _ in 0..2 {
                 let _ = client.kv().put(WATCHED, client.now().as_millis().to_string()).await;
             }

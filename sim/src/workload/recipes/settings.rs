@@ -1,4 +1,4 @@
-//! The guests of a plan, and their faults.
+//! Settings of the `recipes` workload: its guest programs and their faults.
 
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
@@ -8,13 +8,13 @@ use crate::guest::GuestFault;
 use crate::kernel::rng::RngExt as _;
 use crate::workload::Cluster;
 
-/// TTL of all sessions. It is the shortest that agents accept by default.
+/// TTL of all sessions, which is the minimum that agents accept by default.
 pub(super) const TTL: Duration = Duration::from_secs(10);
 
-/// Longest lock delay. The bound on progress depends on it.
+/// Maximum lock delay. The progress deadline, `RECOVERY`, depends on this value.
 pub(super) const MAX_LOCK_DELAY_MS: u64 = 5_000;
 
-/// Longest period of a guest: one hour.
+/// Maximum value of a guest's `period_ms`: one hour.
 const MAX_PERIOD_MS: u64 = 3_600_000;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -34,7 +34,7 @@ pub(super) struct GuestPlan {
     pub(super) role: Role,
     /// Host of the guest's agent.
     pub(super) host: usize,
-    /// How long a holder keeps the lock or slot. For other roles, the time between two actions.
+    /// For a holder, how long it keeps the lock or slot. For other roles, the time between two actions.
     pub(super) period_ms: u64,
 }
 
@@ -49,7 +49,7 @@ pub(super) enum Role {
     Watcher,
     /// Writes the watched key.
     Publisher,
-    /// Takes the lock away, as an operator would: destroys the holder's session or deletes the key.
+    /// Revokes the lock as an operator would, by destroying the holder's session or deleting the key.
     Evictor,
 }
 
@@ -64,7 +64,8 @@ impl Settings {
         let slots = rng.between(1, 2);
         let holding: &[u64] = &[1_000, 5_000, 30_000, 60_000];
         let mut roles = Vec::new();
-        // Faults that aim at holders hit each kind of holder more often if some runs have only that kind.
+        // Some runs have only lock holders or only semaphore holders. Faults that target holders then hit that kind of
+        // holder more often.
         let mix = rng.below(4);
         if mix != 0 {
             roles.push((Role::Locker, "locker", rng.between(2, 3), holding));

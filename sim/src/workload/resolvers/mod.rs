@@ -1,8 +1,10 @@
-//! Resolvers that ask any agent by DNS: for services here and in other datacenters, for chains and circles of aliases, and for a prepared
-//! query that fails over. They drive [`lictor_core::dns`] as the front end does.
+//! A workload of DNS resolvers that query random agents. They look up local and remote services, alias chains and
+//! cycles, and a prepared query with failover. They drive [`lictor_core::dns`] in the same way as the runtime's DNS
+//! server.
 //!
-//! No answer ever has a wrong address, and in the end each name is resolved. If all that goes wrong is a datacenter that stands still, each
-//! answer that does not depend on it is whole, and comes while the resolver waits; and no name of that datacenter is said not to exist.
+//! An answer must never contain a wrong address, and every name must eventually resolve. If the only fault is a paused
+//! datacenter, two more rules apply. First, an answer must be complete and arrive before the resolver's timeout, unless
+//! it depends on the paused datacenter. Second, no name in the paused datacenter may be reported as nonexistent.
 
 mod zone;
 
@@ -20,7 +22,7 @@ use crate::check::CheckOutcome;
 use crate::event_log;
 use crate::fault::machines::Pause;
 use crate::fault::{ScheduledFault, Target};
-use crate::kernel::abroad::datacenter_name;
+use crate::kernel::remote::datacenter_name;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::plan::Plan;
@@ -28,40 +30,43 @@ use crate::stats::{Counts, counts};
 use crate::{require, violation};
 use zone::{Name, Zone, addresses_in};
 
-/// Kind of this workload.
+/// The registry entry of the `resolvers` workload.
 pub(crate) const KIND: Kind = Kind {
     key: "resolvers",
     draw: |rng, _| json(&ResolversPlan::draw(rng, None)),
     build: |plan, settings| Ok(Box::new(Resolvers::new(read(settings)?, plan)?)),
 };
 
-/// Time for which a resolver waits (resolv.conf(5)).
+/// A resolver's timeout, which is the default in resolv.conf(5).
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time by which datacenters without faults know each other and have their names, in milliseconds.
+/// The startup time of the datacenters without faults, in milliseconds. In this time, they discover each other and
+/// register their names.
 const SETTLED_MS: u64 = 25_000;
 
-/// Most questions for the sake of one answer. The longest chain has three names, of two types each.
-const MOST_QUESTIONS: usize = 12;
+/// Maximum number of questions needed to complete one answer. The longest chain has three names, with two record types
+/// each.
+const MAX_QUESTIONS: usize = 12;
 
-/// Resolvers of a datacenter.
+/// Settings of the resolvers in one datacenter.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ResolversPlan {
-    /// Range of the pause between two questions.
+    /// Minimum and maximum pause between questions.
     pub pause_ms: (u64, u64),
-    /// Number of the datacenter that stands still for a while, if nothing else goes wrong anywhere.
+    /// Number of the datacenter that is paused for a while. Set only if the run has no other faults.
     pub paused: Option<usize>,
 }
 
 impl ResolversPlan {
     fn draw(rng: &mut Rng, paused: Option<usize>) -> Self {
-        // Where questions are rare, no other answer tells a client agent that its server is there.
+        // With long pauses between questions, a client agent gets no other replies from which it could tell that its
+        // server is alive.
         let pause = *rng.pick(&[500, 3_000]);
         Self { pause_ms: (pause / 10, pause), paused }
     }
 }
 
-/// Replaces all faults of a plan with several datacenters by a pause of all hosts in one of them.
+/// Replaces all faults of a multi-datacenter plan with a single fault that pauses all hosts in one datacenter.
 pub(crate) fn pause_a_datacenter(rng: &mut Rng, plan: &mut Plan) {
     let Some(mut wan) = plan.wan.take() else { return };
     (wan.loss_ppm, wan.cuts) = (0, Vec::new());
@@ -78,46 +83,47 @@ pub(crate) fn pause_a_datacenter(rng: &mut Rng, plan: &mut Plan) {
 }
 
 counts! {
-    /// Questions of resolvers.
+    /// Counts of the resolvers' lookups.
     Resolved {
-        /// Questions.
+        /// Lookups that were started.
         asked: "questions",
-        /// Answers with all addresses.
+        /// Answers that contained all expected addresses.
         whole: "complete answers",
-        /// Those that led over several other names.
+        /// Complete answers that followed a chain of several aliases.
         chains: "alias chains",
-        /// Those of a prepared query that passed over a datacenter which stood still.
+        /// Answers of a prepared query that skipped a paused datacenter.
         failovers: "failovers past a paused datacenter",
-        /// Questions without an answer in time, or with a failure.
+        /// Lookups that failed or timed out.
         failed: "failed",
     }
 }
 
-/// A question on its way to a whole answer.
+/// A DNS lookup in progress.
 #[derive(Debug)]
 struct Resolution {
     host: usize,
     name: Name,
     begun: Instant,
-    /// Open questions, of which the first is being asked.
+    /// The unanswered questions. The first one is in flight.
     questions: VecDeque<Question>,
     answered: usize,
-    /// The answer so far, once the name itself has one.
+    /// The partial answer, or `None` until the original question has been answered.
     following: Option<Following>,
 }
 
-/// All resolvers of a datacenter, and the operator who registers their names.
+/// The workload, which consists of a datacenter's resolvers and the operator that registers the names.
 #[derive(Debug)]
 pub struct Resolvers {
     plan: ResolversPlan,
     rng: Rng,
     options: Options,
     zone: Zone,
-    /// What the catalog still lacks, and the open call for the first of it.
+    /// The registration requests that have not succeeded yet. `registering` is the pending call for the first of these
+    /// requests.
     unregistered: VecDeque<Request>,
     registering: Option<CallId>,
     names: Vec<Name>,
-    /// Names without a whole answer since the clients have stopped.
+    /// The names that still have to resolve completely now that the clients have stopped.
     unresolved: Vec<Name>,
     open: BTreeMap<CallId, (Resolution, Box<Query>)>,
     counts: Resolved,
@@ -125,7 +131,8 @@ pub struct Resolvers {
 
 impl Resolvers {
     fn new(plan: ResolversPlan, of: &Plan) -> Result<Self, String> {
-        let datacenter = of.datacenter.as_ref().ok_or("the `resolvers` workload requires several datacenters")?;
+        let datacenter =
+            of.datacenter.as_ref().ok_or("the `resolvers` workload requires a plan with at least two datacenters")?;
         let zone = Zone { here: datacenter.number, datacenters: datacenter.datacenters };
         Ok(Self {
             plan,
@@ -147,7 +154,8 @@ impl Resolvers {
         }
     }
 
-    /// Goes on with what has become of the first open question, until the agent has to be asked or the answer is whole.
+    /// Continues a lookup with the result of its current question. Stops when the lookup needs a call to the agent or
+    /// the answer is complete.
     fn advance(&mut self, world: &mut World, mut resolution: Resolution, lookup: Lookup) -> CheckOutcome {
         let answer = match lookup {
             Lookup::Answer(answer) | Lookup::Elsewhere(answer) => answer,
@@ -169,7 +177,7 @@ impl Resolvers {
         );
         resolution.answered += 1;
         require!(
-            resolution.answered <= MOST_QUESTIONS,
+            resolution.answered <= MAX_QUESTIONS,
             "dns/bounded-lookups",
             [],
             "resolving {name} exceeded the limit on the number of lookups"
@@ -191,7 +199,7 @@ impl Resolvers {
         self.advance(world, Resolution { following: Some(following), ..resolution }, lookup)
     }
 
-    /// Judges an answer, or that there was none in time.
+    /// Checks the answer to a lookup. `answer` is `None` if the lookup timed out.
     fn judge(&mut self, world: &World, resolution: &Resolution, answer: Option<&dns::Answer>) -> CheckOutcome {
         let Resolution { host, name: Name { name, homes }, begun, answered, .. } = resolution;
         let code = answer.map_or(Code::Failed, |answer| answer.code);
@@ -204,24 +212,24 @@ impl Resolvers {
             "{} resolved {name} to the unexpected addresses {found:?}",
             event_log::name(*host)
         );
-        let is_whole = code == Code::Found && found == home.map(addresses_in).unwrap_or_default();
+        let is_complete = code == Code::Found && found == home.map(addresses_in).unwrap_or_default();
         self.counts.failed += u64::from(code == Code::Failed);
-        self.counts.whole += u64::from(is_whole);
-        self.counts.chains += u64::from(is_whole && *answered > 2);
-        if is_whole && !world.has_clients() {
+        self.counts.whole += u64::from(is_complete);
+        self.counts.chains += u64::from(is_complete && *answered > 2);
+        if is_complete && !world.has_clients() {
             self.unresolved.retain(|other| other.name != *name);
         }
         let is_settled = *begun >= Instant::from_millis(SETTLED_MS);
-        // With access control, every answer depends on the datacenter that keeps the tokens.
+        // With access control, every answer depends on the primary datacenter, which stores the tokens.
         let is_independent =
             |paused: usize| paused != self.zone.here && (paused > 0 || !world.plan.has_access_control());
         let Some(paused) = self.plan.paused.filter(|paused| is_settled && is_independent(*paused)) else {
             return Ok(());
         };
-        // After a pause, a server has waited in vain for its tokens, and the down policy may hide all instances.
+        // After a pause, a server's token lookups may have timed out, and the down policy may then hide all instances.
         let may_hide = world.plan.has_access_control();
         require!(
-            is_whole || *homes == [paused] && (code != Code::NoSuchName || may_hide),
+            is_complete || *homes == [paused] && (code != Code::NoSuchName || may_hide),
             "dns/survives-paused-datacenter",
             [Host(*host)],
             "the only fault is a pause of datacenter {}, but after {:?}, {host} answered the lookup of {name} with \
@@ -235,7 +243,8 @@ impl Resolvers {
     }
 }
 
-/// Returns the addresses that a stub resolver finds from a name on. It looks at the additional records only for the hosts of a service.
+/// Returns the addresses that a stub resolver finds by following the records from `name`. Additional records are used
+/// only for the targets of SRV records.
 fn addresses_behind(name: &str, answer: &dns::Answer) -> BTreeSet<std::net::Ipv4Addr> {
     let has_hosts = answer.answers.iter().any(|record| matches!(record.data, Data::Srv { .. }));
     let (mut names, mut addresses) = (vec![name], BTreeSet::new());
@@ -274,7 +283,8 @@ impl Workload for Resolvers {
         self.maybe_register(world, host);
         let name = self.rng.pick(if world.has_clients() { &self.names } else { &self.unresolved }).clone();
         let kind = *self.rng.pick(&[dns::Kind::A, dns::Kind::A, dns::Kind::Srv]);
-        // The front end asks for both families of a host at once. One after the other, two failovers could take too long.
+        // The real DNS server queries A and AAAA records concurrently. This workload queries them in sequence, so two
+        // failovers in a row could exceed the timeout.
         let kind = if name.homes.len() > 1 { dns::Kind::A } else { kind };
         let question = Question { name: name.name.clone(), kind, time: 0, client: None };
         let lookup = dns::look_up(&self.options, question.clone());
@@ -304,9 +314,9 @@ impl Workload for Resolvers {
         })
     }
 
-    /// The faults of other datacenters may last longer, and their servers have to be found again.
+    /// Allows time for longer faults in other datacenters, and for rediscovering their servers.
     fn time_to_converge(&self, _: &World) -> Duration {
-        crate::kernel::abroad::TIME_TO_MEET
+        crate::kernel::remote::TIME_TO_MEET
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {

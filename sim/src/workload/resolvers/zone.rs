@@ -1,4 +1,5 @@
-//! What each datacenter has in its catalog for resolvers, and where its names lead.
+//! Defines the services and the prepared query that each datacenter registers for the `resolvers` workload. Also
+//! defines the expected result of each DNS name.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -6,17 +7,17 @@ use std::net::Ipv4Addr;
 use lictor_core::api::catalog::{self, Node, Registration, Service};
 use lictor_core::api::{ReadOptions, Request, prepared};
 
-use crate::kernel::abroad::datacenter_name;
+use crate::kernel::remote::datacenter_name;
 
-/// A name, and what is behind it.
+/// A DNS name and its expected result.
 #[derive(Clone, Debug)]
 pub(super) struct Name {
     pub(super) name: String,
-    /// The datacenters that have addresses for it, any of which will do. None if it leads nowhere.
+    /// The datacenters that may supply the addresses for this name. Empty if the name resolves to no address.
     pub(super) homes: Vec<usize>,
 }
 
-/// The names of one datacenter.
+/// The DNS names of one datacenter.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Zone {
     pub(super) here: usize,
@@ -29,12 +30,13 @@ pub(super) fn addresses_in(datacenter: usize) -> BTreeSet<Ipv4Addr> {
 }
 
 impl Zone {
-    /// Returns the other datacenters, in the order in which the prepared query asks them.
+    /// Returns the other datacenters, in the prepared query's failover order.
     fn others(self) -> impl Iterator<Item = usize> {
         (1..self.datacenters).map(move |ahead| (self.here + ahead) % self.datacenters)
     }
 
-    /// Returns the requests that fill the catalog, and the one that looks for the query afterwards.
+    /// Returns the requests that fill the catalog and create the prepared query. The last request confirms that the
+    /// query exists.
     pub(super) fn requests(self) -> Vec<Request> {
         let missing_in = |datacenter| format!("not-in-{}", datacenter_name(datacenter));
         let mut requests = vec![
@@ -50,7 +52,7 @@ impl Zone {
         for service in self.others().map(missing_in).chain(["web".to_owned()]) {
             requests.extend(addresses_in(self.here).iter().map(|address| register(&service, &address.to_string())));
         }
-        // One name among addresses hides none of them.
+        // An instance with a host name must not hide the instances that have IP addresses.
         requests.push(register("web", "www.example.org"));
         let datacenters = Some(self.others().map(datacenter_name).collect());
         let failover = prepared::Failover { nearest_n: 0, datacenters };
@@ -62,7 +64,8 @@ impl Zone {
         requests
     }
 
-    /// Returns requests for so many more instances at a known address that reads of the service take turns.
+    /// Returns registrations of many additional instances at the known addresses. These instances make reads of the
+    /// service count as large.
     pub(super) fn crowd(self) -> impl Iterator<Item = Request> {
         let addresses = addresses_in(self.here).into_iter().flat_map(|address| std::iter::repeat_n(address, 130));
         addresses
@@ -70,7 +73,7 @@ impl Zone {
             .map(|(number, address)| register_as(format!("crowd-{number}"), "web", &address.to_string()))
     }
 
-    /// Returns the names that resolvers ask for.
+    /// Returns the names that the resolvers look up.
     pub(super) fn names(self) -> Vec<Name> {
         let name = |name: &str, homes| Name { name: format!("{name}.consul"), homes };
         let mut names = vec![name("ping.service", Vec::new())];

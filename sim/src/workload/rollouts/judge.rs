@@ -1,4 +1,5 @@
-//! The model of one job. It sees the coordinator's requests, their replies and its events.
+//! A model of one job. The model checks the coordinator's requests and events against the replies that the coordinator
+//! has received.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,12 +19,12 @@ use crate::workload::exec::batch_of;
 
 type Names = BTreeSet<String>;
 
-/// The state of the job's session, as far as the replies show it.
+/// The state of the job's session, according to the replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Session {
     Absent,
     Created(SessionId),
-    /// The session is destroyed, or the user has been told that it is left behind.
+    /// The session has been destroyed, or the coordinator has reported that it left the session behind.
     Settled,
 }
 
@@ -34,7 +35,7 @@ pub(super) struct Judge {
     is_remote: bool,
     /// Whether the job can fail without an error reply, for example because its session expires.
     may_fail: bool,
-    /// Whether the services of some node could not be read.
+    /// Whether reading the services of any node has failed.
     lookup_failed: bool,
     /// The live nodes that match the filters, according to the replies.
     matching: Names,
@@ -42,16 +43,17 @@ pub(super) struct Judge {
     live: Names,
     /// The members that have remote execution disabled.
     disabled: Names,
-    /// The nodes that the user was told to expect.
+    /// The nodes that the coordinator has reported as expected.
     expected: Names,
-    /// The nodes that the rollout has started.
+    /// The nodes on which the rollout has started the job.
     fired: Names,
-    /// The time at which each node's event was fired or the node last responded, whichever is later.
+    /// The time since which each node has been silent. This is the later of two times: the node's last response, and
+    /// the firing of the node's event.
     silent_since: BTreeMap<String, Instant>,
-    /// Whether the user was told that the rollout has stopped.
+    /// Whether the coordinator has reported that the rollout stopped.
     is_stopped: bool,
     session: Session,
-    /// The lines of each node that has acknowledged the job.
+    /// The output lines of each node that has acknowledged the job.
     shown: BTreeMap<String, Vec<Vec<u8>>>,
     lines: Lines,
     codes: BTreeMap<String, i32>,
@@ -87,7 +89,7 @@ impl Judge {
             call.datacenter == self.spec.options.datacenter.clone().filter(|_| !is_for_agent),
             "rollouts/datacenter",
             [],
-            "the coordinator sent {call:?} to the wrong datacenter"
+            "the job's coordinator sent {call:?} to the wrong datacenter"
         );
         match (&call.request, self.session) {
             (Request::Kv(kv::Request::Put { key, .. }), Session::Created(id)) => {
@@ -102,7 +104,7 @@ impl Judge {
         Ok(())
     }
 
-    /// Checks the nodes that a rollout starts next.
+    /// Checks the next batch of nodes that a rollout starts.
     fn check_batch(&mut self, batch: &Names) -> CheckOutcome {
         let canaries = self.spec.canaries(self.expected.len());
         let admitted = if self.codes.len() < canaries { canaries } else { self.expected.len() };
@@ -166,7 +168,7 @@ impl Judge {
         }
     }
 
-    /// Records that the user interrupts the job.
+    /// Records that the user has interrupted the job.
     pub(super) fn handle_interrupt(&mut self) {
         self.outcome.get_or_insert(Outcome::Interrupted);
     }
@@ -180,7 +182,8 @@ impl Judge {
                     nodes.iter().eq(&self.expected) && !(*certain && (self.is_remote || self.lookup_failed)),
                     "rollouts/expected-nodes",
                     [],
-                    "the coordinator expects the nodes {nodes:?} (certain: {certain}), but the replies imply {:?}",
+                    "the job's coordinator expects the job to run on the nodes {nodes:?} (list marked as certain: \
+                     {certain}), but the replies to the coordinator imply the nodes {:?}",
                     self.expected
                 );
             }
@@ -213,7 +216,7 @@ impl Judge {
                     self.may_fail || self.spec.is_rolling() && self.matching.is_subset(&self.disabled),
                     "rollouts/no-needless-failure",
                     [],
-                    "the job failed without a fault: {why}"
+                    "the job failed, although no fault was injected: {why}"
                 );
                 self.outcome.get_or_insert(Outcome::Failed);
             }
@@ -226,7 +229,8 @@ impl Judge {
         Ok(())
     }
 
-    /// Checks that a rollout stops only because the command failed on `node`, or because `node` was silent for too long.
+    /// Checks that a rollout has a valid reason to stop: either the command failed on `node`, or `node` was silent for
+    /// too long.
     fn check_stop(&mut self, now: Instant, node: &str) -> CheckOutcome {
         let wait = self.spec.options.wait;
         let timeout = if self.shown.contains_key(node) { 2 * wait } else { wait };
@@ -282,7 +286,7 @@ impl Judge {
             ..summary.clone()
         };
         require!(*summary == expected, "rollouts/summary", [], "the summary is {summary:?}, expected {expected:?}");
-        // The catalog of another datacenter does not say which nodes have remote execution enabled.
+        // The catalog of a remote datacenter does not show which nodes have remote execution enabled.
         let has_answers = expected.silent.is_empty() || self.is_remote && !self.spec.is_rolling();
         // A rollout stays stopped even if the node that timed out reports success later.
         let is_success = has_answers && expected.failed == 0 && expected.unfinished.is_empty() && !self.is_stopped;
@@ -290,7 +294,7 @@ impl Judge {
             self.is_stopped || expected.not_started.is_empty(),
             "rollouts/stops-with-reason",
             [],
-            "the rollout did not start {:?}, although no node had stopped it",
+            "the rollout never started on the nodes {:?}, although no node had caused it to stop",
             expected.not_started
         );
         self.outcome.get_or_insert(if is_success { Outcome::Success } else { Outcome::Unsuccessful });
@@ -312,7 +316,7 @@ impl Judge {
             !matches!(self.session, Session::Created(_)),
             "rollouts/session-destroyed",
             [],
-            "the job ended without destroying its session or telling the user: {:?}",
+            "the job ended, but its session was neither destroyed nor reported to the user: {:?}",
             self.session
         );
         Ok(())

@@ -1,9 +1,20 @@
-//! Users of `lictor exec` who draw every option: rollouts, filters, prefixes, other datacenters and all kinds of commands.
+//! A workload of `lictor exec` users. Their random jobs cover every option: rollouts, filters, prefixes, remote
+//! datacenters and all kinds of commands.
 //!
-//! [`spec`] draws the jobs, and [`judge`] models each coordinator. The `exec` workload covers large outputs and slow users.
+//! [`spec`] generates the jobs, and [`judge`] models each coordinator. The `exec` workload covers large outputs and
+//! slow users.
+//!
+//! Before these jobs, the users run further coordinators against a [`scripted`] cluster, and give random input to the
+//! parsers ([`formats`]) and to the [`validation`] of options and named commands. A [`raw`] client tests
+//! the agents without a coordinator.
 
+mod expiries;
+mod formats;
 mod judge;
+mod raw;
+mod scripted;
 mod spec;
+mod validation;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,36 +34,43 @@ use serde::{Deserialize, Serialize};
 
 use super::exec::is_transient;
 use super::timers::Timers;
-use super::{HostChange, Kind, Workload, json, read};
-use crate::check::CheckOutcome;
+use super::{CheckRunEvent, HostChange, Kind, Workload, json, read};
+use crate::check::{CheckOutcome, Checker};
 use crate::event_log::{self, name};
 use crate::fault::Severity;
 use crate::fault::members::Return;
-use crate::kernel::abroad::datacenter_name;
+use crate::kernel::remote::datacenter_name;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, Phase, World, log_event};
 use crate::stats::{Counts, counts};
 use crate::{require, violation};
 use judge::Judge;
+use raw::Raw;
 use spec::{SERVICE, Spec};
 
-/// Kind of this workload.
+/// The registry entry of the `rollouts` workload.
 pub(super) const KIND: Kind = Kind {
     key: "rollouts",
     draw: |rng, cluster| json(&Settings::draw(rng, cluster.agents)),
     build: |_, settings| Ok(Box::new(Users::new(read(settings)?))),
 };
 
-/// Most jobs of one datacenter's users at a time.
+/// Maximum number of concurrent jobs per datacenter.
 const MAX_JOBS: usize = 3;
+
+/// The number of scripted jobs in a run, across all datacenters.
+const SCRIPTED_JOBS: usize = 120;
 
 /// Settings of the agents.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Settings {
     /// The hosts that have remote execution disabled.
     disabled: Vec<usize>,
-    /// The tag of the service on each host, if the host runs the service.
+    /// For each host, the tag of its service, or `None` if the host does not run the service.
     tags: Vec<Option<String>>,
+    /// The settings for the raw client. Without them, that client does not run.
+    #[serde(default)]
+    raw: Option<raw::Settings>,
 }
 
 impl Settings {
@@ -60,16 +78,17 @@ impl Settings {
         Self {
             disabled: (0..agents).filter(|_| rng.one_in(8)).collect(),
             tags: (0..agents).map(|_| rng.pick(&[None, Some("blue"), Some("green")]).map(str::to_owned)).collect(),
+            raw: Some(raw::Settings::draw(rng)),
         }
     }
 }
 
 counts! {
-    /// Jobs by outcome.
+    /// Counts of jobs by outcome.
     Outcomes {
         /// Jobs that succeeded.
         succeeded: "succeeded",
-        /// Jobs whose command did not succeed everywhere.
+        /// Jobs whose command did not succeed on every node.
         unsuccessful: "unsuccessful",
         /// Jobs that could not be run.
         failed: "failed",
@@ -79,10 +98,13 @@ counts! {
         rejected: "rejected",
         /// Commands that agents started.
         commands: "commands started",
+        /// Jobs that ran against a scripted cluster.
+        scripted: "scripted jobs",
     }
 }
 
-/// The jobs of all datacenters, each with the datacenter in which it must run and the nodes that have started it.
+/// The jobs of all datacenters. Each entry holds the job, the datacenter in which the job must run, and the nodes that
+/// have started the job.
 #[derive(Debug, Default)]
 struct AllJobs(Vec<(Spec, String, BTreeSet<String>)>);
 
@@ -92,11 +114,11 @@ struct Job {
     host: usize,
     coordinator: Coordinator,
     judge: Judge,
-    /// The open requests, each with its call unless the connection was refused.
+    /// The pending requests, each with its call ID. The call ID is `None` if the connection was refused.
     requests: BTreeMap<RequestId, (Option<CallId>, Request)>,
-    /// The number of further requests after which the user interrupts the job.
+    /// The number of requests that remain until the user interrupts the job.
     interrupt_after: Option<u64>,
-    /// The next scheduled wake-up.
+    /// The time of the next scheduled wake-up.
     armed: Instant,
 }
 
@@ -105,25 +127,27 @@ struct Job {
 struct Child {
     /// The output that the command has yet to write.
     output: Bytes,
-    /// The exit code, or `None` after a signal.
+    /// The exit code, or `None` if the command has received a signal.
     code: Option<i32>,
     credit: usize,
 }
 
-/// Scheduled step.
+/// A scheduled step of the workload.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Begin,
+    Script,
+    Raw,
     Wake(u64),
     Interrupt(u64),
     /// A request fails because its connection was refused or broken.
     Refused(u64, RequestId),
-    /// A command of this host and generation continues.
+    /// A running command makes progress. The fields are the host, its generation and the run ID.
     Child(usize, u64, RunId),
     Leave(usize),
 }
 
-/// The users and the commands of one datacenter.
+/// The workload: the users and the running commands of one datacenter.
 #[derive(Debug)]
 struct Users {
     settings: Settings,
@@ -132,12 +156,21 @@ struct Users {
     jobs: BTreeMap<u64, Job>,
     children: BTreeMap<(usize, RunId), Child>,
     counts: Outcomes,
+    raw: Raw,
 }
 
 impl Users {
     fn new(settings: Settings) -> Self {
         let (jobs, children) = (BTreeMap::new(), BTreeMap::new());
-        Self { settings, rng: Rng::seeded(0), timers: Timers::default(), jobs, children, counts: Outcomes::default() }
+        Self {
+            settings,
+            rng: Rng::seeded(0),
+            timers: Timers::default(),
+            jobs,
+            children,
+            counts: Outcomes::default(),
+            raw: Raw::new(),
+        }
     }
 
     fn begin_job(&mut self, world: &mut World) -> CheckOutcome {
@@ -166,11 +199,40 @@ impl Users {
         let target = spec.options.datacenter.clone().unwrap_or_else(|| here.clone());
         let is_remote = target != here;
         world.record.shared.lock::<AllJobs>().0.push((spec.clone(), target, BTreeSet::new()));
-        let judge = Judge::new(spec, is_remote, is_remote || !world.plan.is_flawless());
+        // In a secondary datacenter, a listing hides the job's keys while faults in the primary keep the token unknown.
+        let may_fail = is_remote || world.plan.is_secondary() || !world.plan.is_flawless();
+        let judge = Judge::new(spec, is_remote, may_fail);
         let interrupt_after = self.rng.one_in(5).then(|| self.rng.below(12));
         let job = Job { host, coordinator, judge, requests: BTreeMap::new(), interrupt_after, armed: Instant::NEVER };
         self.jobs.insert(id, job);
         self.advance(world, id, |_| {})
+    }
+
+    /// Checks the parts of remote execution that need no agent.
+    fn check_without_agents(&mut self, world: &World) -> CheckOutcome {
+        let mut rng = world.rng("rollouts", 1);
+        for number in 0..SCRIPTED_JOBS / world.plan.datacenter.as_ref().map_or(1, |place| place.datacenters) {
+            self.counts.scripted += 1;
+            scripted::check_job(&mut rng)?;
+            if number % 2 == 0 {
+                formats::check(&mut rng)?;
+                validation::check_options(&mut rng)?;
+                validation::check_commands(&mut rng)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn continue_raw(&mut self, world: &mut World) -> CheckOutcome {
+        let mut client = self.raw.client();
+        if client.tick(world)? {
+            self.timers.set(world, raw::TICK, Step::Raw);
+        }
+        let may_leave = |_: &usize| Severity::of(&world.plan.faults) == Severity::Full && self.rng.one_in(100);
+        if let Some(host) = client.gated_host().filter(may_leave) {
+            self.timers.set(world, Duration::ZERO, Step::Leave(host));
+        }
+        Ok(())
     }
 
     fn check_rejection(&mut self, spec: &mut Spec) -> CheckOutcome {
@@ -181,7 +243,7 @@ impl Users {
             error.as_ref().is_some_and(is_expected),
             "rollouts/invalid-job-rejected",
             [],
-            "the invalid job {spec:?} got the error {error:?}"
+            "the invalid job {spec:?} was not rejected with the expected error: got {error:?}"
         );
         let canary = *self.rng.pick(&["0", "0%", "101%", "-1", "%"]);
         require!(
@@ -193,7 +255,7 @@ impl Users {
         Ok(())
     }
 
-    /// Gives a job an input, and carries out the outputs of its coordinator.
+    /// Applies `input` to a job, and carries out the outputs of the job's coordinator.
     fn advance(&mut self, world: &mut World, id: u64, input: impl FnOnce(&mut Job)) -> CheckOutcome {
         let Some(job) = self.jobs.get_mut(&id) else { return Ok(()) };
         input(job);
@@ -236,7 +298,7 @@ impl Users {
             job.requests.is_empty(),
             "rollouts/requests-cancelled",
             [],
-            "job {id} ended with the open requests {:?}",
+            "job {id} ended without cancelling its pending requests {:?}",
             job.requests
         );
         self.jobs.remove(&id);
@@ -263,7 +325,11 @@ impl Users {
     fn check_start(&self, world: &World, host: usize, command: &CommandSpec) -> Result<(Vec<u8>, i32), String> {
         let (config, mut jobs) = (&world.hosts[host].config, world.record.shared.lock::<AllJobs>());
         let Some((spec, datacenter, started)) = jobs.0.iter_mut().find(|(spec, ..)| spec.command == *command) else {
-            return Err(violation!("rollouts/command-intact", [Host(host)], "no job has the command {command:?}"));
+            return Err(violation!(
+                "rollouts/command-intact",
+                [Host(host)],
+                "an agent ran the command {command:?}, which does not belong to any job"
+            ));
         };
         let tag = self.settings.tags.get(host).and_then(Option::as_ref);
         require!(
@@ -308,12 +374,14 @@ impl Workload for Users {
 
     fn configure(&self, host: usize, config: &mut Config) {
         config.exec.enabled = !self.settings.disabled.contains(&host);
-        // The coordinator reads these from the agent's description. In production, the daemon fills them in.
+        // The coordinator reads these settings from the agent's self-description. In production, the daemon fills them
+        // in.
         config.settings.node_name.clone_from(&config.name);
         config.settings.datacenter.clone_from(&config.datacenter);
         config.local.sync_interval = Duration::from_secs(5);
         if let Some(Some(tag)) = self.settings.tags.get(host) {
-            // With access control, the token for services from files may write only names with this prefix.
+            // With access control, services in configuration files must have this name prefix, because their token may
+            // not register other names.
             let (id, name, tags) = (SERVICE.to_owned(), format!("many-{SERVICE}"), Some(vec![tag.clone()]));
             config.local.definitions.services.push(ServiceDefinition {
                 id,
@@ -322,11 +390,23 @@ impl Workload for Users {
                 ..ServiceDefinition::default()
             });
         }
+        if let Some(raw) = self.settings.raw {
+            raw.configure(host, config);
+        }
+    }
+
+    fn checkers(&self) -> Vec<Box<dyn Checker>> {
+        vec![Box::new(self.raw.clone()), Box::new(expiries::Expiries::default())]
     }
 
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
         self.rng = world.rng("rollouts", 0);
         self.timers.set(world, Duration::from_secs(2), Step::Begin);
+        self.timers.set(world, Duration::from_secs(1), Step::Script);
+        if self.settings.raw.is_some() {
+            self.raw.client().begin(world);
+            self.timers.set(world, Duration::from_secs(2), Step::Raw);
+        }
         Ok(())
     }
 
@@ -334,6 +414,8 @@ impl Workload for Users {
         let now = world.now();
         match self.timers.take(timer) {
             Step::Begin => self.begin_job(world)?,
+            Step::Raw => self.continue_raw(world)?,
+            Step::Script => self.check_without_agents(world)?,
             Step::Wake(id) => self.advance(world, id, |job| {
                 if job.armed == now {
                     job.armed = Instant::NEVER;
@@ -359,7 +441,8 @@ impl Workload for Users {
         Ok(())
     }
 
-    fn handle_answer(&mut self, world: &mut World, call: CallId, _: OpenCall, answer: Answer) -> CheckOutcome {
+    fn handle_answer(&mut self, world: &mut World, call: CallId, open: OpenCall, answer: Answer) -> CheckOutcome {
+        self.raw.client().handle_answer(world, call, &open, &answer)?;
         let found = self.jobs.iter().find_map(|(id, job)| {
             job.requests.iter().find(|(_, (asked, _))| *asked == Some(call)).map(|(request, _)| (*id, *request))
         });
@@ -373,6 +456,9 @@ impl Workload for Users {
     }
 
     fn handle_child(&mut self, world: &mut World, host: usize, action: &Action) -> CheckOutcome {
+        if self.raw.client().handle_child(world, host, action)? {
+            return Ok(());
+        }
         match action {
             Action::Start { id, order, credit, .. } => {
                 let (output, code) = self.check_start(world, host, order)?;
@@ -399,16 +485,27 @@ impl Workload for Users {
     fn handle_host(&mut self, _: &mut World, host: usize, change: HostChange) -> CheckOutcome {
         if change == HostChange::Stopped {
             self.children.retain(|(other, _), _| *other != host);
+            self.raw.client().handle_stop(host);
         }
         Ok(())
     }
 
-    fn handle_notice(&mut self, _: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
+    fn handle_check_run(&mut self, world: &mut World, host: usize, event: CheckRunEvent<'_>) -> CheckOutcome {
+        if let (CheckRunEvent::Started(run), Some(_)) = (event, self.settings.raw) {
+            world.feed(host, Input::CheckDone { id: run.id, finding: raw::check_result(host) });
+        }
+        Ok(())
+    }
+
+    fn handle_notice(&mut self, world: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
+        if self.raw.client().handle_notice(world, host, notice)? {
+            return Ok(());
+        }
         require!(
             !matches!(notice, Notice::Exec(JobEvent::Malformed { .. } | JobEvent::InvalidEvent { .. })),
             "rollouts/command-intact",
             [Host(host)],
-            "{} cannot read a valid job: {notice:?}",
+            "{} rejected a valid job as malformed: {notice:?}",
             name(host)
         );
         require!(
@@ -416,13 +513,18 @@ impl Workload for Users {
                 || self.children.iter().all(|((other, _), child)| *other != host || child.code.is_none()),
             "rollouts/leave-terminates-commands",
             [Host(host)],
-            "{} has left without terminating its commands",
+            "{} has left the cluster without terminating its running commands",
             name(host)
         );
         Ok(())
     }
 
-    /// Returns the time for the last jobs to end, and for the sessions that they leave behind to expire.
+    fn stop(&mut self, _: &mut World) -> CheckOutcome {
+        self.raw.client().is_stopped = true;
+        Ok(())
+    }
+
+    /// Returns the time needed for the last jobs to end and for their leftover sessions to expire.
     fn time_to_finish(&self, world: &World) -> Duration {
         world.time_to_see_all() + Duration::from_secs(120)
     }
@@ -439,6 +541,6 @@ impl Workload for Users {
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {
-        vec![("rollouts", self.counts.named())]
+        vec![("rollouts", [self.counts.named(), self.raw.client().counts.named()].concat())]
     }
 }

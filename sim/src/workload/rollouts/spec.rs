@@ -1,15 +1,15 @@
-//! Drawn jobs, and what their commands do on each node.
+//! Generates random jobs, and defines the output and exit code of their commands on each node.
 
 use lictor_core::exec::coordinator::{Canary, LONGEST_WAIT, Options, OptionsError};
 use lictor_core::exec::layout::CommandSpec;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
-use crate::kernel::abroad::datacenter_name;
+use crate::kernel::remote::datacenter_name;
 use crate::kernel::rng::RngExt as _;
 
-/// Length beyond which a line is shown in parts.
-const MAX_LINE_BYTES: usize = 16 << 10;
+/// Maximum length of a displayed line. Longer lines are split.
+pub(super) const MAX_LINE_BYTES: usize = 16 << 10;
 /// A datacenter that does not exist.
 pub(super) const UNKNOWN_DATACENTER: &str = "nowhere";
 /// The ID of the service that some agents run.
@@ -25,7 +25,7 @@ const NODE_FILTERS: [(&str, Option<&[&str]>); 6] = [
     ("^none$", Some(&[])),
 ];
 
-/// Prefixes as a user writes them, each with its normal form.
+/// Key prefixes as a user might write them, each with its normalized form.
 const PREFIXES: [(&str, &str); 5] = [
     ("_rexec", "_rexec"),
     ("_rexec", "_rexec"),
@@ -34,23 +34,23 @@ const PREFIXES: [(&str, &str); 5] = [
     ("_rexec/nested", "_rexec/nested"),
 ];
 
-/// A job.
+/// The specification of a job.
 #[derive(Clone, Debug)]
 pub(super) struct Spec {
     /// A random number that identifies the job, and determines the output of its commands.
     pub(super) id: u64,
     pub(super) command: CommandSpec,
     pub(super) options: Options,
-    /// The normal form of the prefix.
+    /// The normalized key prefix.
     pub(super) prefix: &'static str,
-    /// The canaries as a count, and whether the count is a percentage.
+    /// The number of canaries, and whether that number is a percentage.
     canary: Option<(usize, bool)>,
-    /// The names that the node filter matches, unless it matches all.
+    /// The names that the node filter matches, or `None` if it matches all names.
     nodes: Option<&'static [&'static str]>,
 }
 
 impl Spec {
-    /// Draws a valid job.
+    /// Generates a valid job.
     pub(super) fn draw(rng: &mut Rng, datacenters: usize) -> Self {
         let id = rng.u64();
         let command = match rng.below(3) {
@@ -130,7 +130,8 @@ impl Spec {
         self.canary.is_some() || self.options.max_parallel.is_some()
     }
 
-    /// Returns the number of nodes that must succeed before the others of `all` nodes start.
+    /// Returns how many nodes must succeed before the job starts on the remaining nodes. `all` is the total number of
+    /// nodes.
     pub(super) fn canaries(&self, all: usize) -> usize {
         match self.canary {
             None => 0,
@@ -143,7 +144,8 @@ impl Spec {
         self.nodes.is_none_or(|nodes| nodes.contains(&node))
     }
 
-    /// Returns whether the service filters match a node. `tags` has the tags of [`SERVICE`], if the node runs it.
+    /// Returns whether the service filters match a node. `tags` holds the tags of [`SERVICE`] on that node, or `None`
+    /// if the node does not run the service.
     pub(super) fn matches_service(&self, tags: Option<&[String]>) -> bool {
         let Options { service, tag, .. } = &self.options;
         service.is_empty() || tags.is_some_and(|tags| tag.is_empty() || tags.contains(tag))
@@ -170,7 +172,7 @@ impl Spec {
     }
 }
 
-/// Returns the lines in which a complete output is shown.
+/// Splits a command's complete output into lines as the coordinator displays them.
 pub(super) fn lines_of(output: &[u8]) -> Vec<Vec<u8>> {
     let mut lines = Vec::new();
     for line in output.split_inclusive(|byte| *byte == b'\n') {

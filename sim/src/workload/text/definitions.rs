@@ -1,4 +1,5 @@
-//! Definitions of services and checks in JSON, with keys that are misspelled, unknown or unsupported.
+//! Test cases for JSON definitions of services and checks. The definitions contain misspelled, unknown or unsupported
+//! keys.
 
 use lictor_core::rng::Rng;
 use serde_json::{Value, json};
@@ -6,7 +7,7 @@ use serde_json::{Value, json};
 use super::step::{Step, same};
 use crate::kernel::rng::RngExt as _;
 
-/// Unknown keys of services, with the key that a warning suggests.
+/// Unknown keys in a service definition, each with the key that the warning should suggest.
 const SERVICE_TYPOS: [(&str, Option<&str>); 5] = [
     ("Adress", Some("address")),
     ("Prot", Some("port")),
@@ -15,7 +16,7 @@ const SERVICE_TYPOS: [(&str, Option<&str>); 5] = [
     ("Owner", None),
 ];
 
-/// Unknown keys of checks, with the key that a warning suggests.
+/// Unknown keys in a check definition, each with the key that the warning should suggest.
 const CHECK_TYPOS: [(&str, Option<&str>); 5] = [
     ("Intervall", Some("interval")),
     ("time_uot", Some("timeout")),
@@ -24,10 +25,10 @@ const CHECK_TYPOS: [(&str, Option<&str>); 5] = [
     ("Owner", None),
 ];
 
-/// The most keys of one object that get a warning.
+/// The maximum number of warnings for one object.
 const MAX_WARNINGS: usize = 20;
 
-/// An object with the warnings that it must cause.
+/// A JSON object, with the warnings that it must cause.
 struct Object {
     /// The name of the object in warnings.
     what: &'static str,
@@ -40,7 +41,7 @@ impl Object {
         Self { what, value: json!({}), warnings: Vec::new() }
     }
 
-    /// Sets a field under one of the spellings of its key, whose words are separated by underscores.
+    /// Sets a field, using a random spelling of `key`. The words in `key` must be separated by underscores.
     fn set(&mut self, rng: &mut Rng, key: &str, value: Value) {
         let spellings = [key.replace('_', ""), key.to_lowercase(), key.replace('_', "").to_uppercase()];
         self.value[rng.pick(&spellings)] = value;
@@ -52,7 +53,8 @@ impl Object {
         self.warnings.push(format!("unknown key {key:.64} of the {}{suggestion}", self.what));
     }
 
-    /// Adds keys that have no effect. `ignored` are keys that Consul knows, which get a warning only if they are set.
+    /// Adds keys that have no effect. `ignored` lists keys that Consul supports but Lictor ignores. These keys cause a
+    /// warning only if their value is not empty.
     fn add_extras(&mut self, rng: &mut Rng, typos: &[(&str, Option<&str>)], ignored: &[&str]) {
         for typo in typos {
             if rng.one_in(5) {
@@ -78,7 +80,7 @@ impl Object {
     }
 }
 
-/// Draws a value that requests a feature, or one that requests nothing.
+/// Generates a value that enables a feature if `is_set` is true. Otherwise, generates an empty value.
 fn draw_value(rng: &mut Rng, is_set: bool) -> Value {
     let values = match is_set {
         true => [
@@ -141,7 +143,7 @@ pub(super) fn valid(rng: &mut Rng, number: u64) -> Vec<Step> {
     vec![register, Step::new("PUT", &format!("agent/{kind}/deregister/{name}"))]
 }
 
-/// Sends a definition that must be refused.
+/// Returns a step that sends an invalid definition and expects it to be rejected.
 pub(super) fn invalid(rng: &mut Rng) -> Step {
     let mut service = json!({"Name": "web", "ID": rng.pick(&["", "web-1"])});
     let id = if service["ID"] == "" { "web" } else { "web-1" };

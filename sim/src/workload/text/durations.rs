@@ -1,4 +1,4 @@
-//! Durations in Go's notation.
+//! Test cases that send valid and invalid durations in Go's notation.
 
 use std::fmt::Write as _;
 
@@ -23,7 +23,7 @@ const UNITS: [(&str, u64); 8] = [
 
 const INVALID: &str = "invalid duration";
 
-/// Invalid ends of a duration, with Go's reason.
+/// Suffixes that make a duration invalid, each with Go's error message.
 const MALFORMED: [(&str, &str); 10] = [
     ("5", "missing unit in duration"),
     ("1.5.5s", "missing unit in duration"),
@@ -37,7 +37,7 @@ const MALFORMED: [(&str, &str); 10] = [
     ("2562047h2562047h", INVALID),
 ];
 
-/// Draws a duration without a sign. Returns its text and its nanoseconds.
+/// Generates an unsigned duration. Returns its text and its value in nanoseconds.
 fn draw(rng: &mut Rng) -> (String, u64) {
     let (mut text, mut nanos) = (String::new(), 0);
     for _ in 0..*rng.pick(&[1, 1, 2, 3]) {
@@ -75,7 +75,7 @@ fn canonical(nanos: u64) -> String {
     }
 }
 
-/// Stores durations as the intervals of checks in the catalog, which returns them in the canonical form.
+/// Stores durations as check intervals in the catalog, and expects to read them back in canonical form.
 pub(super) fn valid(rng: &mut Rng, number: u64) -> Vec<Step> {
     let node = format!("ext-{number}");
     let (mut checks, mut texts, mut expected) = (Vec::new(), Vec::new(), Vec::new());
@@ -103,7 +103,8 @@ pub(super) fn valid(rng: &mut Rng, number: u64) -> Vec<Step> {
     ]
 }
 
-/// Sends a duration that is malformed, or negative where that is not allowed.
+/// Returns a step that sends an invalid duration and expects an error. The duration is either malformed, or negative in
+/// a field that forbids negative values.
 pub(super) fn refused(rng: &mut Rng) -> Step {
     let query = |ttl: &str| Step::new("POST", "query").body(json!({"Service": {"Service": "z"}, "DNS": {"TTL": ttl}}));
     let (valid, nanos) = draw(rng);

@@ -1,4 +1,4 @@
-//! Filter expressions. The model evaluates an expression on the JSON of the unfiltered response.
+//! Test cases that send filter expressions. The model evaluates each expression on the JSON of the unfiltered response.
 
 use lictor_core::rng::Rng;
 use serde_json::{Value, json};
@@ -71,7 +71,8 @@ const CHECK: &[Field] = &[
 const KEYS: [&str; 4] = ["lan", "wan", "a-b", "k_1"];
 const WORDS: [&str; 10] = ["", "a", "A", "ab", "a.b", "7", "-1.5", "a b", "\\\t", "é\r\n"];
 
-/// Invalid expressions, in which `^` marks the position of the error, with what the parser expects there.
+/// Invalid expressions. Each is paired with a description of what the parser expected to find. A `^` in the expression
+/// marks the position of the error.
 const MALFORMED: [(&str, &str); 15] = [
     ("Node ==^", "a field, a string or a number"),
     ("^!Node", "a field, a string or a number"),
@@ -90,7 +91,8 @@ const MALFORMED: [(&str, &str); 15] = [
     ("Node == \"a\"^or Node == b", "`and`, `or` or the end of the expression"),
 ];
 
-/// Conditions that do not fit the fields of a service instance with its checks, with their errors.
+/// Conditions that are invalid for a service's health entry, each with its error. The conditions use unknown fields or
+/// wrong types.
 const MISTYPED: [(&str, &str); 12] = [
     ("Nothing == a", "unknown field Nothing"),
     ("service.ID == a", "unknown field service.ID"),
@@ -121,7 +123,7 @@ enum Expression {
     Any(Vec<Expression>),
     All(Vec<Expression>),
     Not(Box<Expression>),
-    /// A test of a field. The flag of a segment of the path says whether the segment is the key of a map.
+    /// A test of a field. Each segment of `path` has a flag that is true if the segment is a map key.
     Condition {
         path: Vec<(String, bool)>,
         test: Test,
@@ -129,7 +131,8 @@ enum Expression {
     },
 }
 
-/// Returns the values at a path: one for each check, or else one. `None` stands for a key that a map lacks.
+/// Returns the values at a path. A path under `Checks` has one value per check, and any other path has exactly one
+/// value. A missing map key yields `None`.
 fn values_at<'v>(value: &'v Value, path: &[(String, bool)]) -> Vec<Option<&'v Value>> {
     match path {
         [] => vec![Some(value)],
@@ -172,7 +175,7 @@ impl Expression {
         }
     }
 
-    /// Draws a condition, whose operand often comes from one of the records.
+    /// Generates a condition. The operand is often taken from one of the records.
     fn condition(rng: &mut Rng, fields: &[(String, Type)], records: &[Value]) -> Self {
         let (name, kind) = rng.pick(fields);
         let segment =
@@ -183,7 +186,7 @@ impl Expression {
         let example = *rng.pick(&present);
         let word = example.as_str().filter(|text| !text.contains(['"', '`'])).unwrap_or(*rng.pick(&WORDS)).to_owned();
         let test = match (kind, rng.below(5)) {
-            // The matcher of the model is too slow for long subjects.
+            // The model's matcher is too slow for long strings.
             (Text, 0) if present.iter().all(|value| value.as_str().is_none_or(|text| text.len() < 12)) => {
                 Test::Matches(Pattern::draw(rng))
             }
@@ -210,7 +213,8 @@ impl Expression {
         }
     }
 
-    /// Prints the expression as the operand of an operator with this precedence: 0 for `or`, 1 for `and` and 2 for `not`.
+    /// Prints the expression as an operand. `outer` is the precedence of the enclosing operator: 0 for `or`, 1 for
+    /// `and` and 2 for `not`.
     fn print(&self, rng: &mut Rng, outer: u8) -> String {
         let space = *rng.pick(&[" ", " ", "  ", "\t", "\n"]);
         let tight = if rng.one_in(2) { space } else { "" };
@@ -261,7 +265,7 @@ fn operand(rng: &mut Rng, text: &str) -> String {
     if is_bare && rng.one_in(2) { text.to_owned() } else { quoted(rng, text) }
 }
 
-/// Prints a string, which must not contain quotes.
+/// Prints a string literal. `text` must not contain quotes.
 pub(super) fn quoted(rng: &mut Rng, text: &str) -> String {
     if rng.one_in(2) {
         return format!("`{text}`");
@@ -273,7 +277,7 @@ fn prefixed(prefix: &str, fields: &[Field]) -> Vec<(String, Type)> {
     fields.iter().map(|(name, kind)| (format!("{prefix}{name}"), *kind)).collect()
 }
 
-/// Returns the records of a response that belong to the case with this mark.
+/// Returns the records in `response` that contain `mark`. The mark identifies the test case.
 fn records(response: &Value, mark: &str) -> Vec<Value> {
     let all: Vec<&Value> = match response.get("Services").unwrap_or(response) {
         Value::Array(records) => records.iter().collect(),
@@ -283,7 +287,8 @@ fn records(response: &Value, mark: &str) -> Vec<Value> {
     all.into_iter().filter(|record| record.to_string().contains(mark)).cloned().collect()
 }
 
-/// Reads a path without a filter, and then with several filters.
+/// Reads a path, first without a filter and then with several filters. Compares each filtered result with the model's
+/// result.
 fn compare(path: String, fields: Vec<(String, Type)>, mark: String) -> Step {
     Step::new("GET", &path).accepted("text/valid-accepted", move |seen, rng| {
         let all = records(&seen.json(), &mark);
@@ -300,7 +305,7 @@ fn compare(path: String, fields: Vec<(String, Type)>, mark: String) -> Step {
     })
 }
 
-/// Draws a map, or `null`.
+/// Generates a JSON map, or `null`.
 fn draw_map(rng: &mut Rng, value: fn(&mut Rng) -> Value) -> Value {
     if rng.one_in(4) {
         return Value::Null;
@@ -313,7 +318,8 @@ fn draw_word(rng: &mut Rng) -> Value {
     json!(rng.pick(&WORDS))
 }
 
-/// Draws a service. The catalog and the agent have different keys for its name.
+/// Generates a service. `name_key` is the JSON key for the service's name. The catalog API and the agent API use
+/// different keys.
 fn draw_service(rng: &mut Rng, name_key: &str, name: &str, id: &str) -> Value {
     let tags: Vec<Value> = (0..rng.below(3)).map(|_| draw_word(rng)).collect();
     json!({
@@ -329,7 +335,7 @@ fn draw_service(rng: &mut Rng, name_key: &str, name: &str, id: &str) -> Value {
     })
 }
 
-/// Registers nodes with services and checks, and filters the lists of the catalog.
+/// Registers nodes with services and checks, and reads the catalog's lists with filters.
 pub(super) fn in_catalog(rng: &mut Rng, number: u64) -> Vec<Step> {
     let mark = format!("x{number}x");
     let nodes = [0, 1, 2].map(|node| format!("ext-{mark}{node}"));
@@ -381,7 +387,7 @@ pub(super) fn in_catalog(rng: &mut Rng, number: u64) -> Vec<Step> {
     steps
 }
 
-/// Registers services with an agent, and filters the agent's lists.
+/// Registers services with an agent, and reads the agent's lists with filters.
 pub(super) fn on_agent(rng: &mut Rng, number: u64) -> Vec<Step> {
     let mark = format!("x{number}x");
     let ids = [0, 1, 2].map(|service| format!("{mark}-{service}"));
@@ -389,7 +395,7 @@ pub(super) fn on_agent(rng: &mut Rng, number: u64) -> Vec<Step> {
     let mut steps = Vec::from(lists.map(|(path, fields)| compare(path.to_owned(), prefixed("", fields), mark.clone())));
     for id in &ids {
         let mut service = draw_service(rng, "Name", &mark, id);
-        // Anti-entropy could change tags that may be overridden while the case reads them.
+        // If tag overrides were enabled, anti-entropy could change the tags while the case reads them.
         service["EnableTagOverride"] = json!(false);
         service["Check"] = json!({"TTL": "24h", "Notes": draw_word(rng), "Status": rng.pick(&["passing", "warning"])});
         steps = vec![Step::new("PUT", "agent/service/register").body(service).then(steps)];
@@ -398,7 +404,7 @@ pub(super) fn on_agent(rng: &mut Rng, number: u64) -> Vec<Step> {
     steps
 }
 
-/// Sends an expression that is invalid, or one that is at or just over a limit.
+/// Returns a step that sends an edge case. The expression is either invalid, exactly at a limit, or just over a limit.
 pub(super) fn invalid(rng: &mut Rng) -> Step {
     let read = |path: &str, text: &str| Step::new("GET", path).param("filter", text);
     match rng.below(5) {

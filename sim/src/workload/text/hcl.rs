@@ -1,4 +1,4 @@
-//! Prints a syntax tree as HCL or JSON, with a drawn choice among all equivalent spellings.
+//! Prints a syntax tree as HCL or JSON, choosing at random among all equivalent notations.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -11,26 +11,27 @@ use crate::check::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
 use crate::require;
 
-/// A character that marks the position of an error. At the start of a name, it is printed before the name's quote.
+/// The character that marks the position of an error. If a name starts with the mark, the mark is printed before the
+/// opening quote.
 pub(super) const MARK: char = '§';
 
-/// Strings that need every kind of escape.
+/// Strings that together cover every kind of escape sequence.
 pub(super) const STRINGS: [&str; 9] =
     ["z", "z/a", "z\"\\", "z\té\r", "z😀", "z\x07\x08\x0b\x0c", "z${a}#/*", "z\n", "z\n  EOFa\n"];
 
 /// The language of a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Language {
-    /// The subset of HCL that a token's own rules may use.
+    /// The subset of HCL for a token's inline rules.
     Restricted,
     /// The HCL of policies and configuration files.
     Full,
     Json,
 }
 
-/// Prints fields as a whole text.
+/// Prints `fields` as a complete document.
 ///
-/// In the restricted language, a name may be repeated only at the top, and only for a value with a single block.
+/// In the restricted language, a name may be repeated only at the top level, and only if its value is a single block.
 pub(super) fn print(rng: &mut Rng, language: Language, fields: &[(String, Tree)]) -> String {
     let mut printer = Printer { rng, language, text: String::new() };
     printer.gap();
@@ -103,7 +104,8 @@ impl Printer<'_> {
         self.gap();
     }
 
-    /// Writes a value as a block, perhaps with a label. Returns `false` and writes nothing if it is to be an attribute.
+    /// Writes a value as a block, possibly with a label. Returns `false` and writes nothing if the caller should write
+    /// an attribute instead.
     fn block(&mut self, value: &Tree, is_object: bool, is_required: bool) -> bool {
         let Tree::Fields(fields) = value else { return false };
         if self.language == Language::Json || !is_required && self.rng.one_in(3) {
@@ -161,12 +163,12 @@ impl Printer<'_> {
         }
     }
 
-    /// Writes a string, or a here-document if the string consists of lines.
+    /// Writes a string literal. If the string ends with a newline, usually writes a heredoc instead.
     fn string_or_lines(&mut self, text: &str) {
         if self.language == Language::Json || !text.ends_with('\n') || self.rng.one_in(4) {
             return self.string(text);
         }
-        // Without the hyphen, the indentation of the end has no effect.
+        // Without the hyphen, the indentation of the closing marker has no effect.
         let (hyphen, indent, end_indent) =
             *self.rng.pick(&[("", "", ""), ("", "", "  "), ("-", "  ", "  "), ("-", "\t", "\t")]);
         let newline = *self.rng.pick(&["\n", "\r\n"]);
@@ -208,7 +210,7 @@ impl Printer<'_> {
     }
 }
 
-/// Draws a value with up to `depth` levels.
+/// Generates a value that is nested up to `depth` levels deep.
 pub(super) fn draw_value(rng: &mut Rng, depth: usize) -> Tree {
     match rng.below(if depth == 0 { 7 } else { 10 }) {
         0 => Tree::Null,
@@ -226,7 +228,8 @@ fn draw_fields(rng: &mut Rng, depth: usize) -> Vec<(String, Tree)> {
     ["a", "b-c", "d.e", "f g"].into_iter().filter_map(field).collect()
 }
 
-/// Checks that a configuration file is read as the tree that it was printed from. Production's agent makes the same call for each file.
+/// Prints a tree, parses the text as a configuration file, and checks that the result equals the tree. The production
+/// agent parses its files with the same function.
 pub(super) fn check_configuration(rng: &mut Rng) -> CheckOutcome {
     for _ in 0..4 {
         let mut fields = draw_fields(rng, 3);

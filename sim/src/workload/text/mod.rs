@@ -1,15 +1,20 @@
-//! Users who send text that the engine parses: regular expressions, filter expressions, ACL rules, durations and definitions.
+//! A workload that sends text for the engine to parse: regular expressions, filter expressions, ACL rules, durations,
+//! and service and check definitions.
 //!
-//! Each *case* draws an abstract value, prints it in a drawn spelling, and sends it through the HTTP translation. The case then
-//! compares the effect with a direct evaluation of the abstract value. Other cases send invalid text, which must be refused with
-//! the right reason and position. A case only reads objects that it has created, so concurrent cases do not affect each other.
+//! Each *case* generates an abstract value, prints it in a randomly chosen notation, and sends the text through the
+//! HTTP translation. The case then compares the effect with a direct evaluation of the abstract value. Other cases send
+//! invalid text, which must be rejected with the correct reason and position. A case reads only objects that it has
+//! created, so concurrent cases do not affect each other.
 
 mod definitions;
 mod durations;
+mod events;
 mod expressions;
 mod hcl;
+mod limits;
 mod pattern;
 mod pattern_cases;
+mod permissions;
 mod rules;
 mod secrets;
 mod step;
@@ -17,6 +22,7 @@ mod step;
 use std::collections::VecDeque;
 
 use lictor_api::Question;
+use lictor_core::acl::Enforced;
 use lictor_core::api::Error;
 use lictor_core::config::{self, Config};
 use lictor_core::id::CallId;
@@ -35,14 +41,17 @@ use step::{Seen, Step, Translated};
 
 pub(super) const KIND: Kind = Kind {
     key: "text",
-    draw: |rng, _| json(&Settings { users: rng.between(2, 4) as usize, pause_ms: *rng.pick(&[50, 150, 400]) }),
+    draw: |rng, _| {
+        let (users, pause_ms) = (rng.between(2, 4) as usize, *rng.pick(&[50, 150, 400]));
+        json(&Settings { users, pause_ms, agent_rules: rng.one_in(3) })
+    },
     build: |_, settings| {
         let settings: Settings = read(settings)?;
         Ok(Box::new(Text { settings, users: Vec::new(), cases: 0, sent: Sent::default() }))
     },
 };
 
-/// The time after which a user gives up a request.
+/// The timeout of a request.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -51,18 +60,22 @@ struct Settings {
     users: usize,
     /// The longest pause between two requests of a user.
     pause_ms: u64,
+    /// Whether the agents enforce ACL rules for their own services and checks (`acl_enforce_version_8`). If so, the
+    /// users test these rules instead of the meaning of random rules.
+    #[serde(default)]
+    agent_rules: bool,
 }
 
 counts! {
-    /// Responses that were judged.
+    /// Counts of the responses that were checked.
     Sent {
         /// Responses with a successful status.
         accepted: "accepted",
-        /// Requests that the HTTP translation refused.
+        /// Requests that the HTTP translation rejected.
         malformed: "refused by HTTP",
-        /// Requests that an agent refused.
+        /// Requests that an agent rejected.
         refused: "refused by agents",
-        /// Log messages about checks whose output has secrets.
+        /// Log messages that quoted a check's output with its secrets redacted.
         redacted: "redacted messages",
     }
 }
@@ -74,12 +87,13 @@ struct User {
     host: usize,
     /// The remaining steps of the current case.
     steps: VecDeque<Step>,
-    /// The step that waits for a reply, with the warnings from its translation.
+    /// The step that is waiting for a reply. Also holds the step's translated request and the warnings from the
+    /// translation.
     open: Option<(Step, Box<Question>, Vec<String>)>,
 }
 
 impl User {
-    /// Judges a response, and queues the steps that follow from it before all others.
+    /// Checks a response, and puts the follow-up steps at the front of the queue.
     fn judge(&mut self, step: Step, seen: &Seen) -> CheckOutcome {
         for next in step.judge(seen, &mut self.rng)?.into_iter().rev() {
             self.steps.push_front(next);
@@ -92,14 +106,26 @@ impl User {
 struct Text {
     settings: Settings,
     users: Vec<User>,
-    /// The number of cases so far, which makes their names unique.
+    /// The number of cases so far, which is used to give each case unique names.
     cases: u64,
     sent: Sent,
 }
 
-/// Draws the first steps of a case.
-fn draw_case(rng: &mut Rng, number: u64) -> Result<Vec<Step>, String> {
-    Ok(match rng.below(20) {
+/// Picks a random case and returns its first steps.
+fn draw_case(rng: &mut Rng, number: u64, config: &Config) -> Result<Vec<Step>, String> {
+    let agent_rules = config.acl.enforced.version_8;
+    Ok(match rng.below(21) {
+        2..16 if agent_rules && !rng.one_in(3) => permissions::on_agent(rng, number, config),
+        7..11 if agent_rules => permissions::on_agent(rng, number, config),
+        20 => {
+            events::check_buffer(rng)?;
+            limits::check_host_names(rng)?;
+            for _ in 0..6 {
+                events::check_delivery(rng)?;
+                limits::check_definition(rng)?;
+            }
+            events::on_agent(rng, number, config.server)
+        }
         0 => expressions::in_catalog(rng, number),
         1 if rng.one_in(2) => expressions::on_agent(rng, number),
         1 => (0..8).map(|_| expressions::invalid(rng)).collect(),
@@ -111,6 +137,7 @@ fn draw_case(rng: &mut Rng, number: u64) -> Result<Vec<Step>, String> {
         11 | 12 => (0..4).map(|_| rules::invalid(rng, number)).collect(),
         13 => {
             hcl::check_configuration(rng)?;
+            rules::check_key_rules(rng)?;
             (0..6).map(|_| rules::translation(rng)).collect()
         }
         14 => durations::valid(rng, number),
@@ -121,8 +148,8 @@ fn draw_case(rng: &mut Rng, number: u64) -> Result<Vec<Step>, String> {
     })
 }
 
-/// Returns whether an error is a verdict on the request. All other errors depend on the state of the cluster.
-fn is_verdict(error: &Error) -> bool {
+/// Returns whether an error is caused by the request itself. All other errors depend on the state of the cluster.
+fn is_request_error(error: &Error) -> bool {
     match error {
         Error::Lacks { token, .. } => !token.contains("no server could resolve"),
         _ => matches!(
@@ -135,6 +162,11 @@ fn is_verdict(error: &Error) -> bool {
                 | Error::InvalidEventFilter { .. }
                 | Error::BadDefinition(_)
                 | Error::Invalid(_)
+                | Error::NoTtl(_)
+                | Error::ProtectedService
+                | Error::NoSuchService(_)
+                | Error::ServiceNotRegistered(_)
+                | Error::EventTooLarge { .. }
                 | Error::PermissionDenied
         ),
     }
@@ -146,7 +178,7 @@ impl Text {
         world.set_timer(Duration::from_millis(pause), number as u64);
     }
 
-    /// Runs a user's steps until one needs an agent or the case is over.
+    /// Runs a user's steps until a step needs a call to an agent or the case ends.
     fn send(&mut self, world: &mut World, number: usize) -> CheckOutcome {
         let user = &mut self.users[number];
         while let Some(step) = user.steps.pop_front() {
@@ -184,6 +216,7 @@ impl Workload for Text {
             master_token: Some(secrets::MASTER.to_owned()),
             agent_token: Some(secrets::MASTER.to_owned()),
             refuses_openly: true,
+            enforced: Enforced { version_8: self.settings.agent_rules, ..Enforced::default() },
             ..config::Acl::default()
         };
     }
@@ -199,7 +232,8 @@ impl Workload for Text {
         if !world.has_clients() {
             return Ok(());
         }
-        // Some of the drawn rules are valid only in the newest protocol version, which needs every server to have started.
+        // Some generated rules are valid only in the newest protocol version, which is activated once every server has
+        // started.
         if !world.agents().any(|(_, agent)| agent.store().protocol() == Protocol::NEWEST) {
             self.pause(world, timer as usize);
             return Ok(());
@@ -208,7 +242,7 @@ impl Workload for Text {
         if user.steps.is_empty() {
             self.cases += 1;
             user.host = user.rng.below(world.host_count() as u64) as usize;
-            user.steps = draw_case(&mut user.rng, self.cases)?.into();
+            user.steps = draw_case(&mut user.rng, self.cases, &world.hosts[user.host].config)?.into();
         }
         self.send(world, timer as usize)
     }
@@ -216,7 +250,7 @@ impl Workload for Text {
     fn handle_answer(&mut self, world: &mut World, _: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
         let user = &mut self.users[call.client];
         if let (Some((step, question, warnings)), Answer::Reply(reply)) = (user.open.take(), answer)
-            && reply.as_ref().err().is_none_or(is_verdict)
+            && reply.as_ref().err().is_none_or(is_request_error)
         {
             self.sent.accepted += u64::from(reply.is_ok());
             self.sent.refused += u64::from(reply.is_err());
@@ -226,7 +260,7 @@ impl Workload for Text {
         Ok(())
     }
 
-    /// Ends the cases of an agent that stops, because the agent may lose its registrations with its disk.
+    /// Aborts the cases that use a stopped agent, because the agent may lose its disk and therefore its registrations.
     fn handle_host(&mut self, _: &mut World, host: usize, _: HostChange) -> CheckOutcome {
         for user in self.users.iter_mut().filter(|user| user.host == host) {
             user.steps.clear();

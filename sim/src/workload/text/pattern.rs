@@ -1,7 +1,10 @@
 //! Regular expressions in Go's syntax: a generator, and a backtracking matcher for the generated trees.
 //!
-//! The generator leaves out three forms on which correct engines may differ: a repetition of something that can be empty, an
-//! alternation whose branches all begin with the same repetition, and a `\B` without a character after it.
+//! The generator omits three constructs on which correct engines may disagree:
+//!
+//! - a repetition of something that can be empty;
+//! - an alternation whose branches all begin with the same repetition;
+//! - a `\B` without a character after it.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -10,16 +13,17 @@ use lictor_core::rng::Rng;
 
 use crate::kernel::rng::RngExt as _;
 
-/// The characters of patterns and subjects. There are no quotes, which filters cannot escape, and no slashes.
+/// The characters used in patterns and in subjects (the strings to match). The list has no slashes. It also has no
+/// quotes, because filters cannot escape them.
 const ALPHABET: [char; 32] = [
     'a', 'a', 'a', 'b', 'b', 'A', 'B', 'f', 'z', '0', '7', '9', '_', '-', ' ', '\t', '\n', '\r', '\x07', '\x0b',
     '\x0c', '.', '*', '{', ']', '^', '\\', 'é', 'É', 'λ', '٣', '😀',
 ];
 
-/// The deepest nesting of groups.
+/// The maximum nesting depth of groups.
 const MAX_DEPTH: usize = 2;
 
-/// The name and the definition of a class.
+/// The name of a character class, and its membership test.
 type Named = (&'static str, fn(char) -> bool);
 
 const PERL: [Named; 3] =
@@ -42,7 +46,7 @@ const POSIX: [Named; 14] = [
     ("xdigit", |c| c.is_ascii_hexdigit()),
 ];
 
-/// Unicode classes. The definitions are right for the characters that the workload uses.
+/// Unicode classes. The membership tests are correct for the characters that the workload uses.
 const UNICODE: [Named; 4] = [
     ("L", char::is_alphabetic),
     ("N", char::is_numeric),
@@ -74,7 +78,7 @@ impl Class {
         let mut forms = vec![c];
         if self.ignores_case {
             forms.extend(c.to_lowercase().chain(c.to_uppercase()));
-            // The long s and the Kelvin sign are also forms of ASCII letters.
+            // The long s and the Kelvin sign also case-fold to ASCII letters.
             forms.extend(
                 [('s', 'ſ'), ('k', '\u{212a}')].iter().filter(|it| c.eq_ignore_ascii_case(&it.0)).map(|it| it.1),
             );
@@ -97,17 +101,17 @@ enum Node {
     Capture(usize, Box<Node>),
     Repeat {
         body: Box<Node>,
-        least: u64,
-        most: u64,
+        min_count: u64,
+        max_count: u64,
         is_lazy: bool,
     },
 }
 
-/// A position in the subject, and the ranges of the groups that have matched on the way there.
+/// A position in the subject, and the ranges of the groups that have matched so far.
 type State = (usize, Vec<Option<(usize, usize)>>);
 
 impl Node {
-    /// Returns the states in which a match that begins in `from` can end, the preferred one first.
+    /// Returns the states in which a match can end, in order of preference. The match begins in the state `from`.
     fn ends(&self, subject: &[char], from: &State) -> Vec<State> {
         let at = from.0;
         let mut ends = match self {
@@ -123,24 +127,24 @@ impl Node {
                 ends.iter_mut().for_each(|(end, groups)| groups[*group] = Some((at, *end)));
                 ends
             }
-            Self::Repeat { body, least, most, is_lazy } => {
+            Self::Repeat { body, min_count, max_count, is_lazy } => {
                 let mut ends = Vec::new();
-                if *most > 0 {
+                if *max_count > 0 {
                     let rest = Self::Repeat {
                         body: body.clone(),
-                        least: least.saturating_sub(1),
-                        most: most - 1,
+                        min_count: min_count.saturating_sub(1),
+                        max_count: max_count - 1,
                         is_lazy: *is_lazy,
                     };
                     ends.extend(body.ends(subject, from).iter().flat_map(|state| rest.ends(subject, state)));
                 }
-                if *least == 0 {
+                if *min_count == 0 {
                     ends.insert(if *is_lazy { 0 } else { ends.len() }, from.clone());
                 }
                 ends
             }
         };
-        // What follows depends only on the position.
+        // The rest of the match depends only on the position, so keep only the preferred state for each position.
         let mut seen = BTreeSet::new();
         ends.retain(|(end, _)| seen.insert(*end));
         ends
@@ -153,11 +157,11 @@ impl Node {
             Self::Sequence(items) => items.iter().all(Self::can_be_empty),
             Self::Either(branches) => branches.iter().any(Self::can_be_empty),
             Self::Capture(_, body) => body.can_be_empty(),
-            Self::Repeat { least, .. } => *least == 0,
+            Self::Repeat { min_count, .. } => *min_count == 0,
         }
     }
 
-    /// Appends text that probably matches, or nearly does.
+    /// Appends text that is likely to match or almost match.
     fn sample(&self, rng: &mut Rng, text: &mut Vec<char>) {
         match self {
             Self::Char(class) => {
@@ -169,8 +173,8 @@ impl Node {
             Self::Sequence(items) => items.iter().for_each(|item| item.sample(rng, text)),
             Self::Either(branches) => rng.pick(branches).sample(rng, text),
             Self::Capture(_, body) => body.sample(rng, text),
-            Self::Repeat { body, least, most, .. } => {
-                let count = rng.between(least.saturating_sub(1), (*most).min(least + 1) + 1);
+            Self::Repeat { body, min_count, max_count, .. } => {
+                let count = rng.between(min_count.saturating_sub(1), (*max_count).min(min_count + 1) + 1);
                 (0..count).for_each(|_| body.sample(rng, text));
             }
         }
@@ -193,8 +197,9 @@ impl Pattern {
         Self { text: writer.text, tree, groups: writer.groups }
     }
 
-    /// Returns a pattern that matches a subject that consists of `prefix` and a match of this pattern. The subject may continue
-    /// unless `is_whole`. The prefix must not have special characters.
+    /// Returns an anchored pattern: the subject must start with `prefix`, followed by a match of this pattern. If
+    /// `is_whole` is true, the match must also reach the end of the subject. `prefix` must not contain special
+    /// characters.
     pub(super) fn anchored(self, prefix: &str, is_whole: bool) -> Self {
         let mut items = vec![Node::Assert(|before, _| before.is_none())];
         items.extend(prefix.chars().map(|c| literal(c, Flags::default())));
@@ -204,7 +209,7 @@ impl Pattern {
         Self { text, tree: Node::Sequence(items), groups: self.groups }
     }
 
-    /// Draws a subject that often matches.
+    /// Generates a subject that is likely to match.
     pub(super) fn subject(&self, rng: &mut Rng) -> String {
         let mut text = Vec::new();
         self.tree.sample(rng, &mut text);
@@ -218,7 +223,8 @@ impl Pattern {
         text.into_iter().take(9).collect()
     }
 
-    /// Returns the leftmost match and its groups, or `None`. A group that took no part is empty.
+    /// Returns the leftmost match and its groups, or `None` if there is no match. A group that did not participate is
+    /// empty.
     pub(super) fn find(&self, subject: &str) -> Option<Vec<String>> {
         let subject: Vec<char> = subject.chars().collect();
         (0..=subject.len()).find_map(|start| {
@@ -252,12 +258,13 @@ fn literal(c: char, flags: Flags) -> Node {
     class_of(vec![Member::Range(c.into(), c.into())], false, flags)
 }
 
-/// Draws the text and the tree of a pattern together.
+/// A generator that builds the text and the tree of a pattern together.
 struct Writer<'r> {
     rng: &'r mut Rng,
     text: String,
     groups: usize,
-    /// Whether the pattern has a Unicode class. More than one could exceed the size limit.
+    /// Whether the pattern already has a Unicode class. A second such class could make the pattern exceed the size
+    /// limit.
     has_unicode: bool,
 }
 
@@ -278,7 +285,7 @@ impl Writer<'_> {
     fn item(&mut self, flags: &mut Flags, depth: usize, is_plain: bool) -> Node {
         let body = match self.rng.below(16) {
             0 => {
-                // These flags apply up to the end of the group, even in later branches.
+                // These flags apply until the end of the group, including later branches.
                 self.change_flags(flags, ')');
                 self.atom(*flags, depth)
             }
@@ -342,11 +349,11 @@ impl Writer<'_> {
 
     fn repeat(&mut self, body: Node, flags: Flags) -> Node {
         if self.rng.one_in(8) {
-            // An operator applies to the last item that consumes text.
+            // These empty items must be skipped: a repetition operator applies to the last item that consumes text.
             self.text += *self.rng.pick(&["(?)", "\\Q\\E", if flags[DOT_ALL] { "(?s)" } else { "(?-s)" }]);
         }
         let (low, high) = (self.rng.below(3), self.rng.between(2, 3));
-        let (written, least, most) = match self.rng.below(6) {
+        let (written, min_count, max_count) = match self.rng.below(6) {
             0 => ("*".to_owned(), 0, u64::MAX),
             1 => ("+".to_owned(), 1, u64::MAX),
             2 => ("?".to_owned(), 0, 1),
@@ -357,10 +364,10 @@ impl Writer<'_> {
         let is_marked = self.rng.one_in(3);
         self.text += &written;
         self.text.extend(is_marked.then_some('?'));
-        Node::Repeat { body: Box::new(body), least, most, is_lazy: is_marked != flags[LAZY] }
+        Node::Repeat { body: Box::new(body), min_count, max_count, is_lazy: is_marked != flags[LAZY] }
     }
 
-    /// Writes something that matches one character.
+    /// Writes an item that matches a single character.
     fn atom(&mut self, flags: Flags, depth: usize) -> Node {
         match self.rng.below(20) {
             0 | 1 => {
@@ -370,7 +377,7 @@ impl Writer<'_> {
             2..5 => class_of(vec![self.named(depth)], false, flags),
             5..9 => self.bracketed(flags, depth),
             9 if self.rng.one_in(4) => {
-                // No text contains a surrogate.
+                // A valid string never contains a surrogate.
                 let (written, negated) =
                     *self.rng.pick(&[("\\x{D800}", false), ("[\\x{D800}-\\x{DFFF}]", false), ("[^\\x{DC00}]", true)]);
                 self.text += written;

@@ -1,4 +1,4 @@
-//! Cases that use regular expressions in filters, in query templates and in user events.
+//! Test cases that use regular expressions in filters, in query templates and in user events.
 
 use lictor_core::rng::Rng;
 use serde_json::{Value, json};
@@ -16,7 +16,8 @@ const NESTED: &str = "invalid nested repetition operator";
 const COUNT: &str = "invalid repeat count";
 const ARGUMENT: &str = "missing argument to repetition operator";
 
-/// Invalid ends of a pattern, with Go's message and the part that the message quotes. `None` stands for the whole pattern.
+/// Suffixes that make a pattern invalid. Each entry also holds Go's error message and the fragment that the message
+/// quotes. A fragment of `None` means that the message quotes the whole pattern.
 const INVALID: [(&str, &str, Option<&str>); 37] = [
     ("a**", NESTED, Some("**")),
     ("a+?*", NESTED, Some("+?*")),
@@ -57,7 +58,7 @@ const INVALID: [(&str, &str, Option<&str>); 37] = [
     ("\\x{110000}", ESCAPE, Some("\\x{110000")),
 ];
 
-/// Invalid variables of templates, with their errors.
+/// Invalid template variables, each with its error.
 const INVALID_VARIABLES: [(&str, &str); 4] = [
     ("${name.full", "expected closing brace"),
     ("${name.middle}", "unknown variable accessed: name.middle"),
@@ -65,7 +66,7 @@ const INVALID_VARIABLES: [(&str, &str); 4] = [
     ("${match(x)}", "match takes a number, not 'x'"),
 ];
 
-/// Stores subjects as the notes of checks, and selects among them with `matches`.
+/// Stores subjects as the notes of checks, and filters the checks with `matches`.
 pub(super) fn in_filters(rng: &mut Rng, number: u64) -> Vec<Step> {
     let (node, mut patterns, mut subjects) = (format!("ext-{number}"), Vec::new(), Vec::new());
     for _ in 0..4 {
@@ -96,7 +97,8 @@ pub(super) fn in_filters(rng: &mut Rng, number: u64) -> Vec<Step> {
     ]
 }
 
-/// Creates a template whose tags are the groups of a pattern, and asks the template to explain several names.
+/// Creates a query template that uses a pattern's capture groups as its tags. Checks how the template expands for
+/// several names.
 pub(super) fn in_template(rng: &mut Rng, number: u64) -> Vec<Step> {
     let (prefix, pattern) = (format!("q{number}-"), Pattern::draw(rng));
     let suffixes: Vec<String> = (0..4).map(|_| pattern.subject(rng)).collect();
@@ -140,7 +142,8 @@ pub(super) fn in_template(rng: &mut Rng, number: u64) -> Vec<Step> {
     })]
 }
 
-/// Sends an invalid pattern to one of the routes that compile patterns, or a template with an invalid variable.
+/// Sends an invalid pattern or a template with an invalid variable. The pattern goes to one of the routes that compile
+/// patterns.
 pub(super) fn invalid(rng: &mut Rng) -> Step {
     let template = |regexp: &str, service: &str| {
         let template = json!({"Type": "name_prefix_match", "Regexp": regexp});

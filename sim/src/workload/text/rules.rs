@@ -1,8 +1,10 @@
-//! ACL rules of tokens and policies. The model predicts what the rules allow, and their translation to the syntax of policies.
+//! Test cases that send the ACL rules of tokens and policies. The model predicts what the rules allow and how they
+//! translate to the policy syntax.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
+use lictor_core::acl::Policy;
 use lictor_core::hcl::Tree;
 use lictor_core::rng::Rng;
 use serde_json::json;
@@ -10,19 +12,22 @@ use serde_json::json;
 use super::hcl::{self, Language, MARK, STRINGS};
 use super::secrets;
 use super::step::{Step, TRANSLATE, same};
+use crate::check::CheckOutcome;
 use crate::check::acl::{MOST_BYTES, MOST_LEVELS};
 use crate::kernel::rng::RngExt as _;
+use crate::require;
 
-/// The kinds of rules that have a name. Those that the workload can probe are drawn more often.
+/// The kinds of rules that take a name. Kinds that the workload can probe appear several times, so that they are picked
+/// more often.
 const NAMED: [&str; 10] = ["key", "key", "key", "service", "service", "event", "query", "node", "agent", "session"];
 
-/// The kinds of rules without a name. Only policies may have the last one.
+/// The kinds of rules that take no name. The last kind is allowed only in policies.
 const GENERAL: [&str; 5] = ["operator", "operator", "keyring", "exec", "acl"];
 
-/// Names of rules. Key rules also use [`STRINGS`].
+/// The resource names in rules. Key rules also use [`STRINGS`].
 const NAMES: [&str; 6] = ["", "z", "za", "zA", "zab", "zb"];
 
-/// Malformed ends of HCL with their errors, and the only language in which they are malformed, if there is one.
+/// Malformed HCL suffixes, each with its error. The third field is set if the suffix is malformed in only one language.
 const MALFORMED: [(&str, &str, Option<Language>); 29] = [
     ("mesh = §read", "read is not a valid value: strings must be quoted", None),
     ("mesh = §1.", "1. is not a valid value", None),
@@ -55,14 +60,14 @@ const MALFORMED: [(&str, &str, Option<Language>); 29] = [
     ("mesh = §\"\\xff\"", "the escape sequences in the string are not valid UTF-8", Some(Language::Full)),
 ];
 
-/// A rule as it is written.
+/// A rule as written in the source text.
 #[derive(Clone, Debug)]
 struct Rule {
     kind: &'static str,
     /// Whether the kind is written with `_prefix`.
     has_suffix: bool,
     name: Option<&'static str>,
-    /// The access in lowercase. An empty string removes a rule without a name.
+    /// The access level in lowercase. For a rule without a name, an empty string removes the rule.
     access: &'static str,
 }
 
@@ -83,19 +88,20 @@ fn field(name: &str, value: Tree) -> Tree {
     Tree::Fields(vec![(name.to_owned(), value)])
 }
 
-/// Returns a word as it is, or sometimes with a capital first letter.
+/// Returns `word`, occasionally with its first letter capitalized.
 fn capitalized(rng: &mut Rng, word: &str) -> String {
     let (first, rest) = word.split_at(word.len().min(1));
     if rng.one_in(5) { first.to_uppercase() + rest } else { word.to_owned() }
 }
 
-/// Returns the rank of an access among rules for the same name.
+/// Returns the precedence of an access level. The precedence decides between rules for the same name.
 fn precedence(access: &str) -> Option<usize> {
     ["read", "list", "write", "deny"].iter().position(|other| *other == access)
 }
 
 impl Rules {
-    /// Draws rules. Only policies that stay valid get capital letters in an access, because errors refer to the older syntax.
+    /// Generates random rules. Access levels are sometimes capitalized, but only if `is_policy` and `stays_valid` are
+    /// both true. Invalid rules are not capitalized, because error messages refer to the older syntax.
     fn draw(rng: &mut Rng, is_policy: bool, stays_valid: bool) -> Self {
         let hcl = if is_policy { Language::Full } else { Language::Restricted };
         let language = if rng.one_in(3) { Language::Json } else { hcl };
@@ -128,7 +134,7 @@ impl Rules {
         drawn
     }
 
-    /// Draws the rules of one kind for one or several names. With `is_simple`, the result is a single block.
+    /// Generates rules of one kind for one or more names. If `is_simple`, the result is a single block.
     fn draw_named(
         &mut self,
         rng: &mut Rng,
@@ -161,13 +167,13 @@ impl Rules {
         format!("{byte_order_mark}{}", hcl::print(rng, self.language, &self.tree))
     }
 
-    /// Returns whether a rule is for a prefix. In a token without any `_prefix`, every rule is.
+    /// Returns whether a rule matches by prefix. A token's rules all match by prefix if none of them uses `_prefix`.
     fn is_for_prefix(&self, rule: &Rule) -> bool {
         rule.has_suffix || !self.is_policy && !self.rules.iter().any(|other| other.has_suffix)
     }
 
-    /// Returns the rules that no later rule replaces. In a policy, rules with a name are merged instead.
-    fn in_force(&self) -> Vec<&Rule> {
+    /// Returns the rules that no later rule replaces. In a policy, named rules are merged instead of replaced.
+    fn effective_rules(&self) -> Vec<&Rule> {
         let is_replaced = |at: usize, rule: &Rule| {
             let is_same =
                 |later: &Rule| (later.kind, later.has_suffix, later.name) == (rule.kind, rule.has_suffix, rule.name);
@@ -178,7 +184,8 @@ impl Rules {
         rules.map(|(_, rule)| rule).collect()
     }
 
-    /// Returns the access to an object: by its own rule, or else by the longest prefix.
+    /// Returns the access level for an object. An exact match takes precedence, followed by the longest matching
+    /// prefix.
     fn access(&self, kind: &str, object: &str) -> &'static str {
         let fold = |name: &str| if matches!(kind, "key" | "event") { name.to_owned() } else { name.to_lowercase() };
         let rank = |rule: &Rule| match rule.name.map(fold) {
@@ -186,12 +193,12 @@ impl Rules {
             Some(prefix) if self.is_for_prefix(rule) => fold(object).starts_with(&prefix).then_some(prefix.len()),
             Some(name) => (fold(object) == name).then_some(usize::MAX),
         };
-        let rules = self.in_force().into_iter().filter(|rule| rule.kind == kind);
+        let rules = self.effective_rules().into_iter().filter(|rule| rule.kind == kind);
         let best = rules.filter_map(|rule| Some((rank(rule)?, precedence(rule.access), rule.access))).max();
         best.map_or("deny", |(.., access)| access)
     }
 
-    /// Returns the rules of a token in the syntax of policies.
+    /// Returns a token's rules, translated to the policy syntax.
     fn translation(&self) -> String {
         let block = |rule: &Rule| {
             let Rule { kind, name, access, .. } = rule;
@@ -207,10 +214,11 @@ impl Rules {
             let suffix = if self.is_for_prefix(rule) { "_prefix" } else { "" };
             format!("{kind}{suffix} \"{quoted}\" {{\n  policy = \"{access}\"\n}}")
         };
-        self.in_force().into_iter().map(block).collect::<Vec<_>>().join("\n\n")
+        self.effective_rules().into_iter().map(block).collect::<Vec<_>>().join("\n\n")
     }
 
-    /// Draws requests with a token that has these rules. Each must be denied if and only if the model says so.
+    /// Generates requests that use a token with these rules. Each request must be denied if and only if the model
+    /// denies it.
     fn probes(&self, rng: &mut Rng, token: &str, written: &str) -> Vec<Step> {
         let mut probes = BTreeMap::new();
         for rule in &self.rules {
@@ -259,7 +267,7 @@ fn expect_translation(step: Step, rules: &Rules, written: &str) -> Step {
     step.accepted("text/rules-translated", move |seen, _| same(&written, &seen.body, &expected))
 }
 
-/// Creates a token with its own rules, uses the token, and has its rules translated.
+/// Creates a token with directly attached rules, uses the token, and requests the translation of its rules.
 pub(super) fn of_token(rng: &mut Rng, number: u64) -> Vec<Step> {
     let (rules, secret) = (Rules::draw(rng, false, true), secrets::token(number));
     let written = rules.print(rng);
@@ -271,7 +279,7 @@ pub(super) fn of_token(rng: &mut Rng, number: u64) -> Vec<Step> {
     vec![create.then(next), Step::new("PUT", &format!("acl/destroy/{secret}"))]
 }
 
-/// Creates a policy and a token with it, and uses the token.
+/// Creates a policy and a token that is linked to the policy, and then uses the token.
 pub(super) fn of_policy(rng: &mut Rng, number: u64) -> Vec<Step> {
     let (rules, secret, name) = (Rules::draw(rng, true, true), secrets::token(number), format!("p{number}"));
     let written = rules.print(rng);
@@ -283,7 +291,7 @@ pub(super) fn of_policy(rng: &mut Rng, number: u64) -> Vec<Step> {
     })]
 }
 
-/// Has rules translated that are not stored. They may be as deep or as long as the limits allow.
+/// Requests the translation of rules without storing them. Some rules are at the nesting limit or the size limit.
 pub(super) fn translation(rng: &mut Rng) -> Step {
     let mut rules = Rules::draw(rng, false, true);
     if rng.one_in(8) {
@@ -296,12 +304,41 @@ pub(super) fn translation(rng: &mut Rng) -> Step {
     expect_translation(Step::new("POST", TRANSLATE).body(&written), &rules, &written)
 }
 
-/// Returns lists within each other.
+/// Parses a policy, and compares its rules for keys with the model.
+pub(super) fn check_key_rules(rng: &mut Rng) -> CheckOutcome {
+    let rules = Rules::draw(rng, true, false);
+    let (written, key) = (rules.print(rng), *rng.pick(&NAMES));
+    let word = |access| format!("{access:?}").to_lowercase();
+    let mut merged = BTreeMap::new();
+    for rule in rules.rules.iter().filter(|rule| rule.kind == "key") {
+        let access = merged.entry((!rule.has_suffix, rule.name.unwrap_or_default())).or_insert(rule.access);
+        *access = std::cmp::max_by_key(*access, rule.access, |access| precedence(access));
+    }
+    let all = merged.iter().map(|((is_exact, name), access)| (name.as_bytes().to_vec(), !is_exact, (*access).into()));
+    let all: Vec<(Vec<u8>, bool, String)> = all.collect();
+    let below = all.iter().filter(|(name, ..)| name.starts_with(key.as_bytes())).map(|(.., access)| access.clone());
+    let expected = (rules.access("key", key).to_owned(), below.collect::<Vec<_>>(), all);
+    let actual = Policy::parse_later(&written).map(|Policy { keys, .. }| {
+        let all = keys.rules().map(|(name, is_prefix, access)| (name.to_vec(), is_prefix, word(access)));
+        let own = keys.of(key.as_bytes()).map_or_else(|| "deny".to_owned(), word);
+        (own, keys.below(key.as_bytes()).map(word).collect(), all.collect())
+    });
+    require!(
+        actual.as_ref() == Ok(&expected),
+        "text/rules-parsed",
+        [],
+        "for the key {key:?}, {written:?} gives {actual:?}, expected {expected:?}"
+    );
+    Ok(())
+}
+
+/// Returns lists that are nested `levels` deep.
 fn nested(levels: usize) -> Tree {
     (1..levels).fold(Tree::List(Vec::new()), |inner, _| Tree::List(vec![inner]))
 }
 
-/// Draws an invalid rule, with the reason for its refusal. No valid rule is written in capitals, so its name is not repeated.
+/// Generates an invalid rule, and returns its name, its value and the expected error. The name is in uppercase, unlike
+/// the names of valid rules, so it cannot duplicate an existing name.
 fn invalid_rule(rng: &mut Rng, rules: &Rules) -> (&'static str, Tree, &'static str) {
     let policy = |access: Tree| field("z", field("policy", access));
     let (needs_prefix, is_policy) = ("key needs one prefix and a policy", rules.is_policy);
@@ -333,7 +370,8 @@ fn invalid_rule(rng: &mut Rng, rules: &Rules) -> (&'static str, Tree, &'static s
     }
 }
 
-/// Sends rules that are valid except for their end. The error must give the reason, and the position of any mark.
+/// Returns a step that sends rules ending in an invalid part. The error must give the reason. If the text has a `MARK`,
+/// the error must also give the position of the mark.
 pub(super) fn invalid(rng: &mut Rng, number: u64) -> Step {
     let is_policy = rng.one_in(2);
     let mut rules = Rules::draw(rng, is_policy, false);

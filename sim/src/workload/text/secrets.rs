@@ -1,4 +1,5 @@
-//! Secrets must not reach the log: neither the tokens of the workload, nor passwords and tokens in the output of a check.
+//! Checks that secrets never reach the log. This covers the workload's tokens, and the passwords and tokens in the
+//! output of health checks.
 
 use lictor_core::io::Notice;
 use lictor_core::registrations::RegistrationEvent;
@@ -13,13 +14,14 @@ use crate::require;
 /// The management token.
 pub(super) const MASTER: &str = "5ec2e700-root";
 
-/// The start of every token of the workload.
-const TOKEN_START: &str = "5ec2e700";
+/// The prefix of all of the workload's tokens.
+const TOKEN_PREFIX: &str = "5ec2e700";
 
-/// Passwords with characters that have a meaning in URLs. No password is a part of a later one.
+/// Passwords that contain characters with a special meaning in URLs. No password is a substring of a later one.
 const PASSWORDS: [&str; 4] = ["hunter2@x", "hunter2/x", "x:hunter2", "hunter2"];
 
-/// Parts of an output, in which `PASSWORD` and `TOKEN` stand for secrets. Everything else must reach the log.
+/// Fragments of a check's output, in which `PASSWORD` and `TOKEN` stand for secrets. All other text must reach the log
+/// unchanged.
 const PHRASES: [&str; 20] = [
     "http://app:PASSWORD@db/health",
     "redis://:PASSWORD@db:6379",
@@ -43,15 +45,16 @@ const PHRASES: [&str; 20] = [
     "/ui/dc1/acls/TOKEN /ui/dc1/acls/roles",
 ];
 
-/// A token in an output. It begins like a word of a route.
+/// The token that appears in check output. The token starts with `self` on purpose, because `self` is also a path
+/// segment of a route.
 const TOKEN_IN_OUTPUT: &str = "selfish-t0ken";
 
-/// Returns the secret of the token of a case.
+/// Returns the secret of the token for case `number`.
 pub(super) fn token(number: u64) -> String {
-    format!("{TOKEN_START}-0000-4000-8000-{number:012}")
+    format!("{TOKEN_PREFIX}-0000-4000-8000-{number:012}")
 }
 
-/// Registers a check, and changes its status with outputs that have secrets.
+/// Registers a check, and updates its status with outputs that contain secrets.
 pub(super) fn in_output(rng: &mut Rng, number: u64) -> Vec<Step> {
     let id = format!("s{number}");
     let update = |status: &str| {
@@ -67,11 +70,12 @@ pub(super) fn in_output(rng: &mut Rng, number: u64) -> Vec<Step> {
     ]
 }
 
-/// Checks that a notice has no token, and that its message hides exactly the secrets of an output. Returns whether it hides any.
+/// Checks that a notice contains no token. If the notice quotes a check's output, the secrets must be redacted and all
+/// other text must be intact. Returns whether anything was redacted.
 pub(super) fn check_notice(host: usize, notice: &Notice) -> Result<bool, String> {
     let text = format!("{notice:?}");
     require!(
-        !text.contains(TOKEN_START),
+        !text.contains(TOKEN_PREFIX),
         "text/no-secret-logged",
         [Host(host)],
         "{} leaks a token in a notice: {text}",
@@ -83,7 +87,7 @@ pub(super) fn check_notice(host: usize, notice: &Notice) -> Result<bool, String>
     }
     let hidden =
         PASSWORDS.iter().chain(&[TOKEN_IN_OUTPUT]).fold(output.clone(), |text, secret| text.replace(secret, "***"));
-    let (actual, expected) = (event.to_string(), format!("check '{check}' is now {status}: {hidden}"));
+    let (actual, expected) = (event.to_string(), format!("check '{check}' is now {status}: {}", hidden.trim()));
     require!(
         actual == expected,
         "text/no-secret-logged",

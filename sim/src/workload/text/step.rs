@@ -1,4 +1,4 @@
-//! One HTTP request of a case, together with the judge of its response.
+//! A step of a case: one HTTP request, and the function that checks its response.
 
 use std::cell::RefCell;
 use std::fmt::{self, Write as _};
@@ -12,15 +12,16 @@ use serde_json::Value;
 use super::secrets::MASTER;
 use crate::violation;
 
-/// The route that production's server answers itself, with [`lictor_api::translate_rules`].
+/// The route for rule translation. The production HTTP server handles this route itself, with
+/// [`lictor_api::translate_rules`].
 pub(super) const TRANSLATE: &str = "acl/rules/translate";
 
-/// The steps that follow from a response, or what is wrong with the response.
+/// The result of checking a response: the follow-up steps, or a description of the problem.
 pub(super) type Verdict = Result<Vec<Step>, String>;
 
 type Judge = Box<dyn FnOnce(&Seen, &mut Rng) -> Verdict + Send>;
 
-/// What a user learns from a request.
+/// The observable result of a request.
 #[derive(Debug)]
 pub(super) struct Seen {
     pub(super) status: u16,
@@ -38,7 +39,7 @@ impl Seen {
         self.status == 200
     }
 
-    /// Returns the body as JSON, or `null`.
+    /// Parses the body as JSON. Returns `null` if the body is not valid JSON.
     pub(super) fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_default()
     }
@@ -51,20 +52,21 @@ pub(super) enum Translated {
     Ask(Box<Question>, Vec<String>),
 }
 
-/// A request. If the cluster is unavailable, the judge is not called, and the steps that it would return are left out.
+/// A request, and the function that checks its response. If the cluster is unavailable, the check and its follow-up
+/// steps are skipped.
 pub(super) struct Step {
     method: &'static str,
-    /// The escaped path below `/v1/`, with the parameters.
+    /// The percent-encoded path below `/v1/`, including the query string.
     target: String,
     token: String,
     body: String,
-    /// The rule that the judge checks.
+    /// The name of the rule to report if the check fails.
     rule: &'static str,
     judge: Judge,
 }
 
 impl Step {
-    /// Returns a request with the management token, whose response is ignored.
+    /// Creates a request that uses the management token. The response is not checked.
     pub(super) fn new(method: &'static str, path: &str) -> Self {
         let judge: Judge = Box::new(|_, _| Ok(Vec::new()));
         Self { method, target: escape(path), token: MASTER.to_owned(), body: String::new(), rule: "", judge }
@@ -120,7 +122,7 @@ impl Step {
         format!("{} /v1/{} {}", self.method, self.target, self.body)
     }
 
-    /// Translates the request as the agent with this configuration would.
+    /// Translates the request as an agent with this configuration would.
     pub(super) fn translate(&self, config: &Config) -> Translated {
         let mut options = Options::new(&config.datacenter);
         options.acl_datacenter.clone_from(&config.acl.datacenter);
@@ -141,7 +143,8 @@ impl Step {
         request.expect("the request should be valid, because the URL is escaped")
     }
 
-    /// Returns the warnings about a definition. [`Api::translate`] drops them, so this function repeats its first steps.
+    /// Returns the warnings about a definition. [`Api::translate`] discards warnings, so this function routes and
+    /// parses the request again.
     fn warnings(&self, api: &Api) -> Vec<String> {
         let warnings = RefCell::new(Vec::new());
         if self.target.starts_with("agent/") {
@@ -156,7 +159,7 @@ impl Step {
         warnings.into_inner()
     }
 
-    /// Judges the response, and returns the steps that follow from it.
+    /// Checks the response, and returns the follow-up steps.
     pub(super) fn judge(self, seen: &Seen, rng: &mut Rng) -> Verdict {
         let (line, rule) = (self.line(), self.rule);
         (self.judge)(seen, rng).map_err(|why| {
@@ -171,7 +174,7 @@ impl fmt::Debug for Step {
     }
 }
 
-/// Compares a result with that of the model. `input` is the text that was evaluated.
+/// Compares an actual result with the model's result. `input` is the text that was evaluated.
 pub(super) fn same<T: fmt::Debug + PartialEq>(input: &str, actual: &T, expected: &T) -> Verdict {
     if actual == expected { Ok(Vec::new()) } else { Err(format!("{input:?} gave {actual:?}, expected {expected:?}")) }
 }

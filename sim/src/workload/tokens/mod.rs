@@ -1,5 +1,5 @@
-//! Clients that use tokens. Managers create, change, clone and destroy them, and their policies and roles. The others read and write keys and fire
-//! events with them, or without. `verify.rs` checks their responses.
+//! A workload for ACL tokens. Managers create, update, clone and destroy tokens, policies and roles. The other clients
+//! read and write keys and fire events, with or without a token. `verify.rs` checks the responses.
 
 mod policies;
 mod verify;
@@ -26,22 +26,22 @@ use crate::require;
 use crate::rest;
 use crate::stats::{Counts, counts};
 
-/// Management token that exists from the beginning.
+/// The initial management token.
 pub const MASTER: &str = "root";
 
-/// Most values that one call writes.
-const MOST_WRITES: usize = 2;
+/// Maximum number of values that one call writes.
+const MAX_WRITES: usize = 2;
 
 /// Keys that clients write.
 const KEYS: [&str; 6] = ["t/a", "t/a/1", "t/a/2", "t/b", "t/b/x", "t/c"];
 
-/// Prefixes that clients list and delete, and that rules are about.
+/// Prefixes that clients list and delete, and that rules refer to.
 const PREFIXES: [&str; 6] = ["t/", "t/a", "t/a/", "t/a/1", "t/b", "t/c"];
 
 /// Events that clients fire.
 const EVENTS: [&str; 3] = ["e", "e-a", "e-b"];
 
-/// Kind of this workload.
+/// The registry entry of the `tokens` workload.
 pub(super) const KIND: Kind = Kind {
     key: "tokens",
     draw: |rng, _| json(&TokensPlan::draw(rng)),
@@ -54,23 +54,23 @@ pub(super) const KIND: Kind = Kind {
     },
 };
 
-/// Clients that use tokens.
+/// Settings of the `tokens` workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TokensPlan {
     /// Whether the default policy is to deny.
     pub denies: bool,
-    /// Most tokens at the same time, without the permanent ones.
+    /// Maximum number of tokens in use at a time, not counting the built-in ones.
     pub tokens: usize,
-    /// Number of clients that change tokens.
+    /// Number of managers, which are the clients that change tokens.
     pub managers: usize,
-    /// Range of the pause between two of their calls.
+    /// Minimum and maximum pause between a manager's calls.
     pub change_ms: (u64, u64),
     /// Number of clients that use tokens.
     #[serde(rename = "bearers")]
     pub clients: usize,
-    /// Range of the pause between two of their calls.
+    /// Minimum and maximum pause between a client's calls. Does not apply to managers.
     pub pause_ms: (u64, u64),
-    /// Range of the timeout of both.
+    /// Minimum and maximum timeout of a call, for managers and all other clients.
     #[serde(rename = "patience_ms")]
     pub timeout_ms: (u64, u64),
 }
@@ -92,19 +92,19 @@ impl TokensPlan {
 }
 
 counts! {
-    /// Use of tokens.
+    /// Counts of token changes and uses.
     Used {
         /// Tokens created or changed.
         set: "set",
-        /// Tokens whose rules are as deep or as long as they may be.
+        /// Tokens whose rules are exactly at the nesting limit or the size limit.
         extreme: "with rules at a size limit",
-        /// Refused tokens, whose rules are deeper or longer.
+        /// Tokens that were rejected because their rules exceed the nesting limit or the size limit.
         excessive: "with rules over a size limit",
         /// Tokens cloned.
         cloned: "cloned",
         /// Tokens destroyed.
         destroyed: "destroyed",
-        /// Changes of policies, roles, and tokens with them.
+        /// Changes to policies, roles, and the tokens linked to them.
         linked: "policy and role changes",
         /// Calls with tokens that have expired.
         expired: "expired",
@@ -121,30 +121,30 @@ counts! {
     }
 }
 
-/// All token clients, and their common state.
+/// The workload: all token clients and their shared state.
 #[derive(Debug)]
 pub struct TokenClients {
     plan: TokensPlan,
     all: Vec<TokenClient>,
     /// IDs of tokens that may exist.
     known: Vec<String>,
-    /// Refused requests, which must never take place.
+    /// Rejected requests, which must never take effect.
     refused: Vec<Request>,
     clocks: policies::WallClocks,
     http: rest::Client,
     counts: Used,
 }
 
-/// A token client. It does one thing after the other.
+/// A token client, which sends one call at a time.
 #[derive(Debug)]
 struct TokenClient {
     manages: bool,
     host: usize,
     rng: Rng,
-    /// Decides about rules at their limits.
+    /// The random number generator for padding rules up to the size limit or the nesting limit.
     extremes: Rng,
     busy: Option<CallId>,
-    /// Last index that it received. Blocking reads wait for a newer one.
+    /// The last index that the client received. Blocking reads wait for a newer one.
     index: Index,
 }
 
@@ -162,9 +162,9 @@ impl TokenClients {
         }
     }
 
-    /// Draws a client's next request, and its token.
+    /// Generates a client's next request and the token to send with it.
     fn draw(&mut self, world: &mut World, n: usize) -> (Option<String>, Request) {
-        let writer = world.record.new_writers(MOST_WRITES);
+        let writer = world.record.new_writers(MAX_WRITES);
         let TokenClient { manages, rng, index, .. } = &mut self.all[n];
         let known = rng.pick(&self.known).clone();
         let token = match rng.below(20) {
@@ -186,19 +186,19 @@ impl TokenClients {
     }
 }
 
-/// Draws a request of a manager.
+/// Generates a manager's request.
 fn draw_change(rng: &mut Rng, id: String, number: u64) -> Request {
     let request = match rng.below(16) {
         0 => Acl::Destroy { id },
         1 => Acl::Clone { id },
         2 => Acl::Info { id, read: draw_read(rng) },
         3 => Acl::List { read: draw_read(rng) },
-        kind => Acl::Set(draw_wanted(rng, kind, id, number)),
+        kind => Acl::Set(draw_new_token(rng, kind, id, number)),
     };
     request.into()
 }
 
-fn draw_wanted(rng: &mut Rng, kind: u64, id: String, number: u64) -> NewToken {
+fn draw_new_token(rng: &mut Rng, kind: u64, id: String, number: u64) -> NewToken {
     let id = match kind {
         8 => String::new(),
         9 => ANONYMOUS.to_owned(),
@@ -214,8 +214,9 @@ fn draw_wanted(rng: &mut Rng, kind: u64, id: String, number: u64) -> NewToken {
     NewToken { id, name: format!("of {number}"), kind: kind.to_owned(), rules }
 }
 
-/// Makes rules as deep or as long as they may be, or by one more than that. What is added allows and denies nothing.
-fn go_to_a_limit(rng: &mut Rng, rules: &mut String) {
+/// Pads `rules` so that they reach the nesting limit or the size limit, or exceed that limit by one. The added text
+/// does not affect permissions.
+fn extend_to_limit(rng: &mut Rng, rules: &mut String) {
     let excess = rng.below(2) as usize;
     let levels = MOST_LEVELS + excess;
     let nested = |open: &str, close: &str, levels| open.repeat(levels) + &close.repeat(levels);
@@ -253,7 +254,7 @@ fn draw_read(rng: &mut Rng) -> ReadOptions {
     ReadOptions { consistency, index: Index(0), wait: None }
 }
 
-/// Draws a request of another client.
+/// Generates a request for a client that is not a manager.
 fn draw_use(rng: &mut Rng, index: Index, id: String, writer: usize) -> Request {
     let key = Bytes::from_static(rng.pick(&KEYS).as_bytes());
     let prefix = Bytes::from_static(rng.pick(&PREFIXES).as_bytes());
@@ -279,7 +280,7 @@ fn draw_use(rng: &mut Rng, index: Index, id: String, writer: usize) -> Request {
                 ops.push(set(other, 1));
             }
             if rng.one_in(2) {
-                // It is never there, which only who may read it learns.
+                // The key never exists, but only a client with read access may learn that.
                 let absent = Bytes::from(format!("{}/none", rng.pick(&KEYS)));
                 ops.push(op(Verb::CheckNotExists, absent, Bytes::new()));
             }
@@ -344,7 +345,7 @@ impl Workload for TokenClients {
         if let Request::Acl(Acl::Set(wanted)) = &mut request
             && extremes.one_in(6)
         {
-            go_to_a_limit(extremes, &mut wanted.rules);
+            extend_to_limit(extremes, &mut wanted.rules);
             is_extreme = true;
         }
         let blocks = request.read_options().and_then(|read| read.wait).unwrap_or_default();
@@ -353,7 +354,8 @@ impl Workload for TokenClients {
         let timeout = client.rng.micros((low * 1_000, high * 1_000)) + blocks * 9 / 8;
         let leaves_silently = client.rng.one_in(2);
         let ask = Ask::new(request).with_token(token).within(timeout).leaves_silently_if(leaves_silently);
-        // Rules at a limit contain words without a meaning. The engine ignores those, but the HTTP API rejects them.
+        // Bypass HTTP for rules that are padded to a limit. The padding uses unknown keywords, which the engine ignores
+        // but the HTTP API rejects.
         client.busy = match is_extreme {
             true => world.ask(client.host, ask.by(n)),
             false => self.http.ask(world, client.host, n, ask)?,
@@ -395,7 +397,7 @@ impl Workload for TokenClients {
         Ok(())
     }
 
-    /// Checks that the permanent tokens exist, and no expired ones.
+    /// Checks that the built-in tokens exist and that expired tokens have been deleted.
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
         let model = &world.record.model;
         for id in [ANONYMOUS, MASTER] {
@@ -417,7 +419,7 @@ impl Workload for TokenClients {
     }
 
     fn check_end(&mut self, world: &mut World) -> CheckOutcome {
-        self.refusals_left_nothing(world)
+        self.check_rejected_requests(world)
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {
@@ -426,7 +428,7 @@ impl Workload for TokenClients {
 }
 
 impl TokenClients {
-    /// Pauses a client before its next request. Its number is that of its timer.
+    /// Schedules the next request of client `n`. The timer ID is the client's number.
     fn pause(&mut self, world: &mut World, n: usize) {
         let client = &mut self.all[n];
         let (low, high) = if client.manages { self.plan.change_ms } else { self.plan.pause_ms };

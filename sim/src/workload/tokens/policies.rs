@@ -1,4 +1,5 @@
-//! What managers do with policies, roles, and tokens that have them; and the times of day by which tokens expire.
+//! Generates the managers' changes to policies, roles and linked tokens, and tracks the wall clocks that determine when
+//! tokens expire.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +13,13 @@ use crate::check::acl::written_for_policy;
 use crate::kernel::World;
 use crate::kernel::rng::RngExt as _;
 
-/// Names of policies, and of roles.
+/// The names used for both policies and roles.
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// More than a clock drifts between two looks at it.
+/// An upper bound on how far a clock drifts between two observations.
 const MARGIN: Duration = Duration::from_secs(1);
 
-/// Draws a change. If it is of an existing token, of the one with this secret.
+/// Generates a change. If the change is for an existing token, `secret` selects that token.
 pub(super) fn draw_change(rng: &mut Rng, world: &World, secret: &str, number: u64) -> Change {
     let (model, description) = (&world.record.model, format!("of {number}"));
     let (policies, roles) = (&model.tokens.policies, &model.tokens.roles);
@@ -45,14 +46,14 @@ pub(super) fn draw_change(rng: &mut Rng, world: &World, secret: &str, number: u6
         _ => {
             let rules: Vec<_> = (0..rng.between(1, 4)).map(|_| draw_rule(rng)).collect();
             let rules = RuleSet::new(written_for_policy(&rules, number), Vec::new());
-            // Now and then it is to get the name of another one.
+            // Occasionally try to give a policy the name of another policy.
             let id = id_of(policies, if rng.one_in(8) { NAMES[0] } else { &name });
             Change::SetPolicy(Policy { id, name, rules, ..Policy::default() })
         }
     }
 }
 
-/// Returns the ID of the policy or role with a name; nil if there is none.
+/// Returns the ID of the policy or role named `name`, or the nil UUID if there is none.
 fn id_of<T>(table: &BTreeMap<Uuid, (String, T)>, name: &str) -> Uuid {
     table.iter().find(|(_, (known, _))| known == name).map(|(id, _)| *id).unwrap_or_default()
 }
@@ -61,7 +62,8 @@ fn draw_links<T>(rng: &mut Rng, table: &BTreeMap<Uuid, (String, T)>) -> Vec<Link
     table.values().filter(|_| rng.one_in(2)).map(|(name, _)| Link { id: Uuid::nil(), name: name.clone() }).collect()
 }
 
-/// The earliest and the latest time of day at which the world began, by the clock of any agent so far.
+/// The earliest and the latest estimate of the wall-clock time at which the simulation started. Each reading of an
+/// agent's clock yields one estimate.
 #[derive(Debug, Default)]
 pub(super) struct WallClocks(Option<(Duration, Duration)>);
 
@@ -76,7 +78,7 @@ impl WallClocks {
         }
     }
 
-    /// Returns whether a token has expired at a time of the world by every clock.
+    /// Returns whether all clocks agree that a token has expired at simulation time `at`.
     pub(super) fn has_expired(&self, token: &Token, at: Instant) -> bool {
         token
             .expires()
@@ -84,7 +86,7 @@ impl WallClocks {
             .is_some_and(|(expires, (earliest, _))| earliest + at.since(Instant::ZERO) >= expires + MARGIN)
     }
 
-    /// Returns whether it has by any clock.
+    /// Returns whether any clock may consider a token expired at simulation time `at`.
     pub(super) fn may_have_expired(&self, token: &Token, at: Instant) -> bool {
         token
             .expires()

@@ -1,6 +1,8 @@
-//! Checks of the responses to token clients. Each response is compared with all versions of the token and of the
-//! requested state that may have counted: from the highest index that any client had received before the request, to
-//! the last committed one. For stale reads and for events, any server decides by the state that it has.
+//! Checks the responses that token clients receive. A response may be based on any of several versions of the token and
+//! the requested data, so it is compared with each candidate version. The candidates cover a range of indexes. The
+//! range starts at the highest index that any client had seen before the request, and ends at the last committed index.
+//! For stale reads and events, all earlier versions are candidates too, because any server may decide based on its
+//! local state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,12 +22,13 @@ use crate::kernel::history::{Outcome, concerns, outcome_of_error};
 use crate::kernel::{OpenCall, World};
 use crate::{require, violation};
 
-/// Returns the first index that may have counted.
+/// Returns the lowest index at which the call may have observed the store.
 fn low(call: &OpenCall) -> Index {
     if matches!(call.call.request, Request::Event(_)) { Index(0) } else { call.low() }
 }
 
-/// Returns whether a token permits a request. For reads, the token only decides what they show.
+/// Returns whether a token's rights permit a request. Key reads are always permitted, because the token only filters
+/// their results.
 fn permits(rights: &Rights<'_>, request: &Request) -> bool {
     match request {
         Request::Kv(Kv::Put { key, .. } | Kv::Delete { key, .. }) => rights.may_write(Subject::Key, key),
@@ -42,12 +45,13 @@ fn permits(rights: &Rights<'_>, request: &Request) -> bool {
     }
 }
 
-/// Returns the token of a call as of an index.
+/// Looks up the call's token, and returns the version that existed at index `at`.
 fn token_of<'a>(world: &'a World, open: &OpenCall, at: Index) -> Option<&'a Token> {
     world.record.model.tokens.token(open.call.token.as_deref()?, at)
 }
 
-/// Returns whether a listed token is a stored one. One with policies is listed with their rules, which the model does not write.
+/// Returns whether a listed token matches a stored token. If the token has policies, only some fields are compared,
+/// because the listing includes the policies' rules and the model does not render them.
 fn is_listed_as(stored: &Token, listed: &Token) -> bool {
     let is_linked = stored.details.as_ref().is_some_and(|details| details.grants != Default::default());
     let essence = |token: &Token| (token.id.clone(), token.kind, token.modify_index, token.expires());
@@ -64,14 +68,15 @@ impl TokenClients {
         world.record.model.tokens.rights(open.call.token.as_deref(), at, silent)
     }
 
-    /// Returns whether a condition held at any index from the first that may have counted up to `high`.
+    /// Returns whether `holds` is true at any index from `low(open)` up to `high`.
     fn ever(&self, world: &World, open: &OpenCall, high: Index, holds: impl Fn(Index) -> bool) -> bool {
         let low = low(open);
         let token = open.call.token.as_deref().unwrap_or(ANONYMOUS);
         holds(low) || world.record.model.tokens.changes(Some(token), low, high).any(holds)
     }
 
-    /// Returns whether any version of the token permitted the request.
+    /// Returns whether the call's token permitted the request in any candidate version. Considers only versions older
+    /// than the index `before`.
     fn was_permitted(&self, world: &World, open: &OpenCall, before: Index) -> bool {
         self.ever(world, open, Index(before.0 - 1), |at| {
             let rights = self.rights(world, open, at);
@@ -172,7 +177,8 @@ impl TokenClients {
                     self.was_permitted(world, open, applied.next()),
                     "token/authorized",
                     [],
-                    "the request succeeded, although no applicable version of the token's rules allows it"
+                    "the request succeeded, although no version of the token's rules that could have been in effect \
+                     allows the request"
                 );
                 Ok(())
             }
@@ -189,7 +195,7 @@ impl TokenClients {
         }
     }
 
-    /// Checks a write that is in the log at this index.
+    /// Checks a write that was committed at `index`.
     fn check_token_write(&mut self, world: &mut World, open: &OpenCall, index: Index) -> CheckOutcome {
         require!(
             index > open.floor,
@@ -201,15 +207,16 @@ impl TokenClients {
             self.was_permitted(world, open, index),
             "token/write-authorized",
             [Entry(index)],
-            "the write took effect at index {index}, although no applicable version of the token's rules allows the \
-             write"
+            "the write took effect at index {index}, although no version of the token's rules that could have been in \
+             effect allows the write"
         );
         self.counts.allowed += 1;
         world.record.reads.learn(index);
         Ok(())
     }
 
-    /// Returns the indexes at which the result of a read may have been as it is, in ascending order.
+    /// Returns the candidate indexes of a read, in ascending order. The read may have returned the state at any of
+    /// these indexes.
     fn candidates(&self, world: &World, open: &OpenCall, request: &Kv) -> BTreeSet<Index> {
         let (low, high) = (low(open), world.record.model.applied());
         let token = open.call.token.as_deref().unwrap_or(ANONYMOUS);
@@ -410,8 +417,8 @@ impl TokenClients {
         Ok(())
     }
 
-    /// Checks at the end that refused requests have not taken place later.
-    pub(super) fn refusals_left_nothing(&self, world: &World) -> CheckOutcome {
+    /// Checks at the end of the run that no rejected request has taken effect.
+    pub(super) fn check_rejected_requests(&self, world: &World) -> CheckOutcome {
         for request in &self.refused {
             let is_there = match request {
                 Request::Kv(Kv::Put { key, value, .. }) => world.record.model.index_of(key, value).is_some(),
@@ -428,8 +435,8 @@ impl TokenClients {
     }
 }
 
-/// Returns an index that explains a response. For reads that later checks depend on, this is the first one. For others
-/// any will do, and the last one is found soonest.
+/// Returns a candidate index that explains a response. If later checks depend on the read, returns the lowest such
+/// index. Otherwise, any index will do, so the search starts at the highest index, which is fastest.
 fn find(candidates: &BTreeSet<Index>, open: &OpenCall, fits: impl Fn(&Index) -> bool) -> Option<Index> {
     if low(open) == open.floor {
         candidates.iter().copied().find(|at| fits(at))

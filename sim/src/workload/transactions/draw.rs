@@ -1,4 +1,4 @@
-//! The generator of transactions.
+//! Generates the random transactions of the `transactions` workload.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ pub(super) fn kv_op(verb: Verb, key: impl Into<Bytes>) -> KvOp {
     KvOp { verb, key: key.into(), value: Bytes::new(), flags: 0, index: Index(0), session: String::new() }
 }
 
-/// The source of drawn operations. It knows the leader's rows, so that conditions often hold.
+/// A generator of random operations. It uses the leader's rows so that the operations' conditions often hold.
 #[derive(Debug)]
 pub(super) struct Draw<'a> {
     pub(super) rng: &'a mut Rng,
@@ -48,7 +48,7 @@ impl Draw<'_> {
                     let verb = *self.rng.pick(&verbs);
                     self.catalog_op(verb).into()
                 }
-                // The kernel's model of keys knows no catalog indexes, so a write of keys must not depend on them.
+                // The kernel's KV model does not track catalog indexes, so a KV write must not depend on them.
                 _ if self.rng.one_in(10) => CatalogOp { verb: CatalogVerb::Set, record: self.node() }.into(),
                 _ => {
                     let only_reads = self.rng.one_in(4);
@@ -63,12 +63,12 @@ impl Draw<'_> {
         (*self.rng.pick(of)).to_owned()
     }
 
-    /// Returns the text, or rarely an empty one.
+    /// Returns `text`, or occasionally an empty string.
     fn mostly(&mut self, text: &str) -> String {
         if self.rng.one_in(12) { String::new() } else { text.to_owned() }
     }
 
-    /// Returns the current index, or a wrong one.
+    /// Returns `current`, or sometimes a wrong index.
     fn index(&mut self, current: Index) -> Index {
         *self.rng.pick(&[
             current,
@@ -97,7 +97,8 @@ impl Draw<'_> {
             _ => self.text(&["", "malformed", NODES[0].1]),
         };
         KvOp {
-            // The kernel takes the first eight bytes of a longer value for the number of its writer.
+            // Keep values short, because the kernel reads the first eight bytes of a longer value as the writer's
+            // number.
             value: self.text(&["", "x", "yy"]).into(),
             flags: self.rng.below(3),
             index: self.index(current),

@@ -1,7 +1,8 @@
-//! Transactions with every verb on keys and on the catalog, including invalid and oversized ones. The model in `check::transactions`
-//! judges each outcome and its effect.
+//! A workload that sends transactions with every KV and catalog verb, including invalid and oversized transactions. The
+//! model in `check::transactions` checks each outcome and its effect on the store.
 
 mod draw;
+pub(super) mod tables;
 
 use std::collections::BTreeMap;
 
@@ -30,29 +31,31 @@ use draw::{Draw, kv_op};
 
 pub(super) const KIND: Kind = Kind {
     key: "transactions",
-    draw: |rng, _| json(&Settings { pause_ms: *rng.pick(&[40, 100]), has_large_value: rng.one_in(8) }),
+    draw: |rng, _| {
+        json(&Settings { pause_ms: *rng.pick(&[40, 100]), has_large_value: rng.one_in(8), direct_commands: 250 })
+    },
     build: |plan, settings| {
         let mut settings: Settings = read(settings)?;
-        // Snapshots in small chunks would take too long.
+        // With a large value, snapshots in small chunks would take too long.
         settings.has_large_value &= plan.snapshots.is_none();
         Ok(Box::new(Transactions { settings, rng: Rng::seeded(0), open: BTreeMap::new(), counts: Outcomes::default() }))
     },
 };
 
-/// The most calls that may be open, so that they do not pile up during an outage.
-const MOST_OPEN: usize = 12;
+/// The maximum number of pending calls, which keeps calls from piling up during an outage.
+const MAX_OPEN_CALLS: usize = 12;
 
-/// The node of all sessions. No transaction changes it.
+/// The node that all sessions belong to. No transaction changes this node.
 const OWNER: &str = "ext-owner";
 
-/// A key that sessions with a lock delay compete for. The kernel's model of locks judges it.
+/// A key that sessions compete for. These sessions have a lock delay. The simulator's lock model checks this key.
 const DELAYED_KEY: &str = "txn-delayed";
 
-/// A key with a value of `LARGE_BYTES`.
+/// A key whose value is `LARGE_BYTES` long.
 const LARGE_KEY: &str = "txn-large";
 const LARGE_BYTES: usize = 512 << 10;
 
-/// The limit on the results of a transaction, and the size that each entry counts for besides its key and value.
+/// The size limit of a transaction's results. Each entry counts as `ENTRY_BYTES` plus the size of its key and value.
 const MAX_RESULT_BYTES: usize = 32 << 20;
 const ENTRY_BYTES: usize = 128;
 
@@ -60,14 +63,17 @@ const ENTRY_BYTES: usize = 128;
 struct Settings {
     /// The longest pause between two calls.
     pause_ms: u64,
-    /// Whether to store a value that can make the results of a transaction too large.
+    /// Whether to store a large value. Reading that value can push a transaction's results over the size limit.
     has_large_value: bool,
+    /// The number of commands to apply to a separate store. See [`tables`].
+    #[serde(default)]
+    direct_commands: u32,
 }
 
 counts! {
-    /// Transactions that the model has judged.
+    /// Counts of the transactions that the model has checked.
     Outcomes {
-        /// Transactions that took place.
+        /// Transactions that were applied.
         succeeded: "succeeded",
         /// Transactions with failed operations.
         failed: "rolled back",
@@ -76,14 +82,14 @@ counts! {
     }
 }
 
-/// The check that the reply to an open call needs.
+/// How to check the reply to a pending call.
 #[derive(Debug)]
 enum Open {
-    /// The model judges the reply. The index is the commit index at the start of the call.
+    /// The model checks the reply. The index is the commit index at the time the call was sent.
     Modeled(Index),
     /// The request exceeds a limit, and must fail with this error.
     Oversized(Error),
-    /// The transaction reads `LARGE_KEY` as often as it may.
+    /// The transaction reads `LARGE_KEY` repeatedly, using the maximum number of operations.
     LargeResults,
     Unchecked,
 }
@@ -97,7 +103,7 @@ struct Transactions {
 }
 
 impl Transactions {
-    /// Returns requests to send at once.
+    /// Generates requests that are sent together.
     fn draw(&mut self, world: &World, limits: &Limits) -> Vec<(Request, Open)> {
         let store = world.leader().and_then(|host| world.agent(host)).map(Agent::store);
         let sessions = |has_delay: bool| -> Vec<String> {
@@ -117,7 +123,8 @@ impl Transactions {
             0 | 1 if plain.len() < 3 => unchecked(create_session(Duration::ZERO)),
             0 => unchecked(vec![destroy(self.rng.pick(&plain))]),
             2 | 3 if delayed.len() < 2 => unchecked(create_session(Duration::from_millis(200))),
-            // The leader validates the second lock before the lock delay begins, so the store must refuse it.
+            // The leader validates the second lock before the lock delay begins, so the store itself must reject that
+            // lock.
             2 => unchecked(vec![lock(&delayed[0]), destroy(&delayed[0]), lock(&delayed[1])]),
             4 | 5 => {
                 let separator = Bytes::from(*self.rng.pick(&["", ":", "::", "::b"]));
@@ -163,10 +170,10 @@ impl Transactions {
                 read.value
             ),
             _ => require!(
-                reply.as_ref().is_err_and(|error| !is_about_size(error)),
+                reply.as_ref().is_err_and(|error| !is_size_error(error)),
                 "txn/valid-accepted",
                 [Host(call.host)],
-                "a request within all limits got the reply {reply:?}"
+                "a request within all size limits was wrongly answered with {reply:?}"
             ),
         }
         Ok(())
@@ -181,7 +188,7 @@ fn create_session(lock_delay: Duration) -> Vec<Request> {
     vec![catalog::Request::Register(registration).into(), session::Request::Create(session).into()]
 }
 
-/// Returns operations that exceed one limit by the smallest amount, and the expected error.
+/// Returns operations that just exceed one limit, and the expected error.
 fn oversized(rng: &mut Rng, limits: &Limits) -> (Vec<Op>, Error) {
     let get = kv_op(rng.pick(&[Verb::Get, Verb::Set]).clone(), "txn/a");
     let with_value = |size| Op::from(KvOp { value: vec![0xff; size].into(), ..get.clone() });
@@ -205,7 +212,7 @@ fn oversized(rng: &mut Rng, limits: &Limits) -> (Vec<Op>, Error) {
     }
 }
 
-const fn is_about_size(error: &Error) -> bool {
+const fn is_size_error(error: &Error) -> bool {
     matches!(
         error,
         Error::TxnTooLong { .. }
@@ -215,7 +222,8 @@ const fn is_about_size(error: &Error) -> bool {
     )
 }
 
-/// Returns the keys, each cut after the first separator.
+/// Returns the distinct keys after truncation. Each key is cut after the first separator that follows the workload's
+/// prefix.
 fn folded(rows: &Rows, separator: &[u8]) -> Vec<Bytes> {
     let cut = |key: &Bytes| {
         let end = (PREFIX.len()..key.len()).find(|end| !separator.is_empty() && key[..*end].ends_with(separator));
@@ -233,7 +241,8 @@ fn check_large_results(outcome: &Outcome, ops: usize) -> CheckOutcome {
         failing("doesn't exist").eq(0..ops) || failing("results of the transaction exceed").eq(fitting..ops),
         "txn/results-limited",
         [],
-        "only {fitting} of {ops} results fit into the limit, but the errors are {:?}",
+        "only {fitting} of the transaction's {ops} results fit within the size limit, so the remaining operations \
+         should fail, but the errors are {:?}",
         outcome.faults
     );
     Ok(())
@@ -252,17 +261,17 @@ impl Workload for Transactions {
         world.record.keep_commands();
         self.rng = world.rng("transactions", 0);
         world.set_timer(Duration::ZERO, 0);
-        Ok(())
+        tables::run(world.rng("tables", 0), self.settings.direct_commands)
     }
 
     fn handle_timer(&mut self, world: &mut World, _: u64) -> CheckOutcome {
         if !world.has_clients() {
             return Ok(());
         }
-        // A pause of zero makes bursts of calls.
+        // Zero-length pauses produce bursts of calls.
         let pause = if self.rng.one_in(4) { 0 } else { self.rng.between(1, self.settings.pause_ms.max(1)) };
         world.set_timer(Duration::from_millis(pause), 0);
-        if self.open.len() < MOST_OPEN {
+        if self.open.len() < MAX_OPEN_CALLS {
             let host = self.rng.below(world.host_count() as u64) as usize;
             for (request, open) in self.draw(world, &world.hosts[host].config.limits) {
                 self.open
@@ -279,7 +288,7 @@ impl Workload for Transactions {
             (Open::Oversized(expected), _) => {
                 self.counts.oversized += 1;
                 require!(
-                    reply.as_ref().is_err_and(|error| *error == expected || !is_about_size(error)),
+                    reply.as_ref().is_err_and(|error| *error == expected || !is_size_error(error)),
                     "txn/oversized-refused",
                     [Host(call.host)],
                     "an oversized transaction got the reply {reply:?}, expected \"{expected}\""

@@ -1,4 +1,5 @@
-//! Indexes in replies, and the requests that they stand for.
+//! Maps the log indexes in replies to the user's request numbers. Each index maps to the request that took effect at
+//! that index.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,26 +10,27 @@ use lictor_core::api::txn::{OpResult, Record};
 use lictor_core::api::{ReadMeta, Reply, Response};
 use lictor_core::id::Index;
 
-/// Indexes by the number of the request that took place there.
+/// Maps each of a user's request numbers to the log index at which that request took effect.
 #[derive(Debug, Default)]
 pub(super) struct Indexes {
     known: BTreeMap<Index, Index>,
-    /// Requests that may have taken place after later ones.
+    /// The numbers of the requests that may have taken effect out of order.
     late: Vec<Index>,
 }
 
 impl Indexes {
-    /// Returns the index of a request; `None` if no reply has shown it yet.
+    /// Returns the log index of a request, or `None` if no reply has revealed it yet.
     pub(super) fn of(&self, number: Index) -> Option<Index> {
         if number == Index(0) { Some(number) } else { self.known.get(&number).copied() }
     }
 
-    /// Records that a request may take place after later ones.
+    /// Records that a request may take effect out of order: later requests may overtake it.
     pub(super) fn may_be_late(&mut self, number: Index) {
         self.late.push(number);
     }
 
-    /// Returns whether these indexes can be those of these requests: each has one, and later ones have greater ones.
+    /// Returns whether `indexes` are consistent with the request `numbers`: each request has exactly one index, and
+    /// later requests have higher indexes.
     pub(super) fn agree(&self, numbers: &[Index], indexes: &[Index]) -> bool {
         let mut seen = BTreeMap::new();
         let mut pairs = numbers.iter().zip(indexes);
@@ -47,13 +49,14 @@ impl Indexes {
         same && numbers.len() == indexes.len() && seen.iter().all(fits) && in_order
     }
 
-    /// Remembers the indexes of these requests.
+    /// Records that the requests with these `numbers` took effect at `indexes`.
     pub(super) fn learn(&mut self, numbers: &[Index], indexes: &[Index]) {
         self.known.extend(numbers.iter().copied().zip(indexes.iter().copied()));
     }
 }
 
-/// Takes the indexes out of a reply, in the order of its rows, and what it says of servers. What comes in any order is sorted.
+/// Removes the indexes from a reply and returns them in row order. Also normalizes the reply for comparison with the
+/// model's reply: clears server-specific metadata, and sorts randomly ordered results.
 pub(super) fn take(reply: &mut Reply) -> Vec<Index> {
     let mut taken = Taken(Vec::new());
     let Ok(response) = reply else { return taken.0 };

@@ -1,6 +1,7 @@
-//! Users of the whole API. Each has a node, services, checks, sessions, prepared queries and keys of its own, asks one thing
-//! after the other, of any agent, and remembers what it was told. So each reply must be the one that a
-//! simple model gives, whatever happens to the cluster; and in the end every server has all that they have.
+//! A workload that exercises the whole API. Each user has its own node, services, checks, sessions, prepared queries
+//! and keys. A user sends one request at a time to a random agent, and remembers the replies. Each reply must therefore
+//! match a simple model, whatever faults the cluster suffers. At the end, every server must have all of each user's
+//! data.
 
 mod belongings;
 mod indexes;
@@ -27,24 +28,24 @@ use crate::stats::{Counts, counts};
 use crate::{require, violation};
 use user::User;
 
-/// Most blocked queries of one user.
-const MOST_WATCHES: usize = 4;
+/// Maximum number of pending blocking queries per user.
+const MAX_WATCHES: usize = 4;
 
-/// Kind of this workload.
+/// The registry entry of the `users` workload.
 pub(super) const KIND: Kind = Kind {
     key: "users",
     draw: |rng, _| json(&UsersPlan::draw(rng)),
     build: |_, settings| Ok(Box::new(Users::new(read(settings)?))),
 };
 
-/// Users of the whole API.
+/// Settings of the `users` workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UsersPlan {
     /// Number of users.
     pub users: usize,
-    /// Range of the pause between two requests of a user.
+    /// Minimum and maximum pause between a user's requests.
     pub pause_ms: (u64, u64),
-    /// Range of the timeout.
+    /// Minimum and maximum timeout of a request.
     #[serde(rename = "patience_ms")]
     pub timeout_ms: (u64, u64),
 }
@@ -57,30 +58,31 @@ impl UsersPlan {
 }
 
 counts! {
-    /// Requests of the users.
+    /// Counts of the users' requests.
     Requests {
-        /// Requests.
+        /// Requests that were sent.
         asked: "requests",
         /// Requests that were answered.
         told: "answered",
-        /// Requests with which nothing was done.
+        /// Requests that were rejected without any effect.
         refused: "refused",
         /// Requests with an unknown outcome.
         unknown: "unknown",
-        /// Blocked queries that were answered early.
+        /// Blocking queries that returned before their wait time ended.
         woken: "woken",
     }
 }
 
-/// All users.
+/// The workload: all users and their pending requests.
 #[derive(Debug)]
 pub struct Users {
     plan: UsersPlan,
     rng: Rng,
     users: Vec<User>,
-    /// Open requests with their users.
+    /// Pending requests, each with its user's number.
     open: BTreeMap<CallId, usize>,
-    /// Blocked queries, each with its user, and the life in which it was asked.
+    /// Pending blocking queries. Each entry holds the user's number, the user's generation at the time of sending, and
+    /// the request.
     watches: BTreeMap<CallId, (usize, u32, Request)>,
     http: rest::Client,
     requests: Requests,
@@ -100,10 +102,10 @@ impl Users {
         }
     }
 
-    /// Has a user ask again for what it has just read, once that has changed.
+    /// Sends a blocking query that repeats the user's last read.
     fn watch(&mut self, world: &mut World, user: usize, request: &Request, response: &mut Response) -> CheckOutcome {
         let watches = self.watches.values().filter(|(watcher, ..)| *watcher == user).count();
-        let Some(meta) = response.meta_mut().filter(|_| watches < MOST_WATCHES) else { return Ok(()) };
+        let Some(meta) = response.meta_mut().filter(|_| watches < MAX_WATCHES) else { return Ok(()) };
         let mut request = request.clone();
         let never_blocks = matches!(request, Request::Catalog(catalog::Request::At { .. }));
         let Some(read) = request.read_options_mut().filter(|_| !never_blocks) else { return Ok(()) };
@@ -112,16 +114,18 @@ impl Users {
         *read = ReadOptions { consistency, index: meta.index, wait: Some(wait) };
         let host = self.rng.below(world.host_count() as u64) as usize;
         if let Some(id) = self.http.ask(world, host, user, Ask::new(request.clone()).within(wait * 2))? {
-            self.watches.insert(id, (user, self.users[user].life(), request));
+            self.watches.insert(id, (user, self.users[user].generation(), request));
         }
         Ok(())
     }
 
-    /// Judges the answer to a blocked query. It shows the user's belongings at any time since it was asked.
+    /// Checks the reply to a blocking query. The reply may show the user's data at any point since the query was sent.
     fn wake(&mut self, world: &World, call: &OpenCall, answer: &Answer, watch: (usize, u32, Request)) -> CheckOutcome {
-        let (user, life, mut request) = watch;
+        let (user, generation, mut request) = watch;
         let Answer::Reply(Ok(response)) = answer else { return Ok(()) };
-        let Some(read) = request.read_options_mut().filter(|_| self.users[user].life() == life) else { return Ok(()) };
+        let Some(read) = request.read_options_mut().filter(|_| self.users[user].generation() == generation) else {
+            return Ok(());
+        };
         let took = world.now().since(call.invoked);
         let is_early = read.wait.is_some_and(|wait| took < wait * (100 - DRIFT_PERCENT) / 100);
         if let Some(meta) = response.clone().meta_mut().filter(|_| is_early) {
@@ -136,7 +140,7 @@ impl Users {
             self.requests.woken += 1;
         }
         *read = ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
-        self.users[user].recall(&request, &Ok(response.clone()))
+        self.users[user].check_stale_read(&request, &Ok(response.clone()))
     }
 
     fn pause(&mut self, world: &mut World, user: usize) {
@@ -174,7 +178,7 @@ impl Workload for Users {
                 self.open.insert(id, user);
             }
             None => {
-                self.users[user].was_not_heard();
+                self.users[user].handle_not_sent();
                 self.pause(world, user);
             }
         }
@@ -192,32 +196,32 @@ impl Workload for Users {
             Outcome::Answer(response) => {
                 self.requests.told += 1;
                 let mut reply = Ok(response);
-                let request = user.hear(&reply)?;
+                let request = user.handle_reply(&reply)?;
                 reply.iter_mut().try_for_each(|response| self.watch(world, number, &request, response))?;
             }
             Outcome::Refused(error) => {
                 self.requests.refused += 1;
-                user.hear(&Err(error))?;
+                user.handle_reply(&Err(error))?;
             }
             Outcome::Unknown(_) => {
                 self.requests.unknown += 1;
-                user.doubt();
+                user.handle_unknown_outcome();
             }
         }
         self.pause(world, number);
         Ok(())
     }
 
-    /// Checks that each server has what the users have.
+    /// Checks that every server has all of the users' data.
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
         for user in &mut self.users {
-            for request in user.questions() {
+            for request in user.all_reads() {
                 for (host, target) in world.servers() {
                     let token = target.config.acl.master_token.clone();
                     let call = Call { token, ..Call::new(request.clone()) };
                     let reply =
                         target.view.as_ref().and_then(|view| view.answer(target.clock.local(world.now()), &call));
-                    // Whoever executes a prepared query needs random numbers, which no view has.
+                    // A view cannot execute prepared queries, because that needs random numbers.
                     let Some(reply) = reply else { continue };
                     user.has(&request, &reply)
                         .map_err(|why| violation!("api/converges", [Host(host)], "{}: {why}", name(host)))?;

@@ -1,4 +1,5 @@
-//! What users ask for. In place of indexes, requests have the numbers of the user's requests that made the change.
+//! Generates the users' requests. A generated request refers to an earlier change by the user's request number, in
+//! place of a log index.
 
 use std::sync::Arc;
 
@@ -26,11 +27,11 @@ const TAGS: [&str; 2] = ["blue", "green"];
 #[derive(Debug)]
 pub(super) struct Names {
     pub(super) node: String,
-    /// Names of services, and of queries for them.
+    /// Names of services, which prepared queries also refer to.
     services: [String; 2],
-    /// Names of other queries. The last two are templates.
+    /// Names of prepared queries. The last two are templates.
     queries: [String; 4],
-    /// What queries are asked by.
+    /// The names used to execute prepared queries.
     asked: [String; 5],
     keys: [Key; 4],
     prefixes: [Key; 3],
@@ -39,8 +40,8 @@ pub(super) struct Names {
 }
 
 impl Names {
-    pub(super) fn of(user: usize, life: u32) -> Self {
-        let me = format!("u{user}-{life}");
+    pub(super) fn of(user: usize, generation: u32) -> Self {
+        let me = format!("u{user}-{generation}");
         let named = |rest: &str| format!("{me}-{rest}");
         let key = |rest: &str| Key::from(format!("{me}/{rest}"));
         Self {
@@ -49,13 +50,13 @@ impl Names {
             asked: ["near", "web", "db", "wood", "none"].map(named),
             keys: ["a", "b", "b/1", "b/2/x"].map(key),
             prefixes: ["", "b", "b/"].map(key),
-            addresses: [1, 2].map(|last| format!("10.{}.{}.{last}", 100 + user % 100, life % 250)),
+            addresses: [1, 2].map(|last| format!("10.{}.{}.{last}", 100 + user % 100, generation % 250)),
             node: me,
         }
     }
 }
 
-/// Draws a request.
+/// Generates a random request.
 pub(super) fn draw(rng: &mut Rng, names: &Names, known: &Belongings) -> Request {
     match rng.below(20) {
         0 => catalog::Request::RegisterKeepingNode(Box::new(registration(rng, names))).into(),
@@ -79,7 +80,7 @@ pub(super) fn draw(rng: &mut Rng, names: &Names, known: &Belongings) -> Request 
     }
 }
 
-/// Returns requests that show all that belongs to a user.
+/// Returns reads that together cover all of a user's data.
 pub(super) fn all(names: &Names, known: &Belongings) -> Vec<Request> {
     let read = || ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
     let mut all: Vec<Request> = vec![
@@ -171,7 +172,7 @@ fn deregistration(rng: &mut Rng, names: &Names) -> Deregistration {
     Deregistration { node: names.node.clone(), service_id, check_id }
 }
 
-/// Returns the ID of a session that there may be, or of none.
+/// Returns the ID of one of the user's sessions, or a nonexistent ID if the user has none.
 fn session(rng: &mut Rng, known: &Belongings) -> String {
     let ids: Vec<String> = known.sessions().map(|id| id.to_string()).collect();
     if ids.is_empty() { "00000000-0000-0000-0000-000000000001".to_owned() } else { rng.pick(&ids).clone() }
@@ -222,7 +223,7 @@ fn query(rng: &mut Rng, names: &Names, known: &Belongings) -> Query {
     }
 }
 
-/// Returns the request that last wrote a key, or now and then another one.
+/// Returns the number of the request that last wrote a key, or occasionally 0.
 fn written(rng: &mut Rng, known: &Belongings, key: &Key) -> Index {
     if rng.one_in(4) { Index(0) } else { known.written(key) }
 }

@@ -1,4 +1,4 @@
-//! One user, who remembers what it was told, and judges each reply by that.
+//! A single user. The user tracks the possible states of its data, and checks each reply against these states.
 
 use std::collections::VecDeque;
 
@@ -15,49 +15,53 @@ use super::requests::{Names, draw};
 use crate::check::CheckOutcome;
 use crate::require;
 
-/// Most writes of which a user does not know whether they took place. With more, it begins anew under other names.
-const MOST_LATE: usize = 2;
+/// The limit on writes with an unknown outcome, per user. Beyond this limit, the user abandons its data and starts over
+/// with new names.
+const MAX_LATE_WRITES: usize = 2;
 
-/// Most earlier states that a user remembers, any of which a stale read may show. With more, it begins anew, too.
-const MOST_PAST: usize = 1_000;
+/// The limit on past states per user. These states are kept for checking stale reads. Beyond this limit, the user
+/// starts over with new names.
+const MAX_PAST_STATES: usize = 1_000;
 
-/// Most states in which a user's belongings may be. A late write may fall between any two others, and each reply is judged by all.
-const MOST_POSSIBLE: usize = 16;
+/// Maximum number of possible current states. Each reply is checked against all states. Their number grows quickly,
+/// because a delayed write may take effect between any two other writes.
+const MAX_POSSIBLE_STATES: usize = 16;
 
-/// Number of the latest states among which none is remembered twice.
-const LATEST: usize = 32;
+/// The size of the deduplication window. A new state is compared with this many recent states before it is added to the
+/// past states.
+const DEDUP_WINDOW: usize = 32;
 
-/// State in which a user's belongings may be.
+/// A possible current state of a user's data.
 #[derive(Clone, Debug, PartialEq)]
 struct Possible {
     belongings: Belongings,
-    /// Writes that may yet take place, with their numbers.
+    /// Writes that may still take effect, with their request numbers.
     late: Vec<(Index, Request)>,
 }
 
-/// A user.
+/// A user and its model of its own data.
 #[derive(Debug)]
 pub(super) struct User {
     number: usize,
-    /// How often it has begun anew.
-    life: u32,
+    /// The user's generation: how many times it has started over.
+    generation: u32,
     names: Names,
-    /// Number of its last request in this life.
+    /// Number of the last request in this generation.
     asked: Index,
-    /// Request that it waits for, where the numbers of requests stand for indexes: see [`Self::addressed`].
+    /// The pending request, with request numbers in place of indexes. See [`Self::addressed`].
     open: Option<Request>,
     possible: Vec<Possible>,
-    /// All states so far: a stale read may show any.
+    /// All past states. A stale read may return any of them.
     past: VecDeque<Belongings>,
     indexes: Indexes,
 }
 
 impl User {
-    pub(super) fn new(number: usize, life: u32) -> Self {
+    pub(super) fn new(number: usize, generation: u32) -> Self {
         Self {
             number,
-            life,
-            names: Names::of(number, life),
+            generation,
+            names: Names::of(number, generation),
             asked: Index(0),
             open: None,
             possible: vec![Possible { belongings: Belongings::default(), late: Vec::new() }],
@@ -66,15 +70,16 @@ impl User {
         }
     }
 
-    /// Begins anew with other names, and leaves all that it has.
-    pub(super) fn begin_anew(&mut self) {
-        *self = Self::new(self.number, self.life + 1);
+    /// Starts over with new names, abandoning all of the user's data.
+    pub(super) fn start_over(&mut self) {
+        *self = Self::new(self.number, self.generation + 1);
     }
 
-    /// Draws the next request, and returns it as it is to be sent. `None` if the user does not know an index for it.
+    /// Generates the next request and returns it ready to send. Returns `None` if the request needs an index that the
+    /// user does not know.
     pub(super) fn next_request(&mut self, rng: &mut Rng) -> Option<Request> {
-        if self.past.len() > MOST_PAST || self.possible.len() > MOST_POSSIBLE {
-            self.begin_anew();
+        if self.past.len() > MAX_PAST_STATES || self.possible.len() > MAX_POSSIBLE_STATES {
+            self.start_over();
         }
         self.asked = self.asked.next();
         let request = draw(rng, &self.names, &self.possible[0].belongings);
@@ -83,12 +88,12 @@ impl User {
         Some(addressed)
     }
 
-    /// Learns that the agent was not there to be asked.
-    pub(super) fn was_not_heard(&mut self) {
+    /// Records that the request was not sent.
+    pub(super) fn handle_not_sent(&mut self) {
         self.open = None;
     }
 
-    /// Returns a request with indexes in place of the numbers of requests. `None` if the user does not know one.
+    /// Replaces the request numbers in a request with log indexes. Returns `None` if one of the indexes is unknown.
     fn addressed(&self, request: &Request) -> Option<Request> {
         let mut request = request.clone();
         match &mut request {
@@ -109,28 +114,29 @@ impl User {
         Some(request)
     }
 
-    /// Learns that nobody knows whether the open request took place.
-    pub(super) fn doubt(&mut self) {
+    /// Records that the outcome of the pending request is unknown.
+    pub(super) fn handle_unknown_outcome(&mut self) {
         let Some(request) = self.open.take().filter(|request| request.read_options().is_none()) else { return };
         let number = self.asked;
-        if is_creation(&request) || self.possible.iter().any(|possible| possible.late.len() >= MOST_LATE) {
-            // It cannot name what it may have created.
-            return self.begin_anew();
+        if is_creation(&request) || self.possible.iter().any(|possible| possible.late.len() >= MAX_LATE_WRITES) {
+            // Start over if too many writes have an unknown outcome. Also start over if the request may have created an
+            // object, because the user would not know the object's ID.
+            return self.start_over();
         }
         self.indexes.may_be_late(number);
         self.possible.iter_mut().for_each(|possible| possible.late.push((number, request.clone())));
-        self.unfold();
+        self.apply_late_writes();
     }
 
-    /// Adds the states in which writes that were late have taken place.
-    fn unfold(&mut self) {
+    /// Extends the possible states with the states in which delayed writes have taken effect.
+    fn apply_late_writes(&mut self) {
         let mut at = 0;
         while let Some(possible) = self.possible.get(at).cloned() {
             for late in 0..possible.late.len() {
                 let mut next = possible.clone();
                 let (number, request) = next.late.remove(late);
-                // Whatever it was answered, nobody has heard it.
-                let _ = next.belongings.carry_out(number, &request, Uuid::nil());
+                // The user never received this write's reply, so there is nothing to check.
+                let _ = next.belongings.apply(number, &request, Uuid::nil());
                 if !self.possible.contains(&next) {
                     self.remember(&next.belongings);
                     self.possible.push(next);
@@ -141,47 +147,48 @@ impl User {
     }
 
     fn remember(&mut self, belongings: &Belongings) {
-        // While it is not known whether a write took place, the same few states take turns.
-        if !self.past.iter().rev().take(LATEST).any(|past| past == belongings) {
+        // While a write's outcome is unknown, the same few states keep recurring.
+        if !self.past.iter().rev().take(DEDUP_WINDOW).any(|past| past == belongings) {
             self.past.push_back(belongings.clone());
         }
     }
 
-    /// Judges the reply to the open request by all that the user was told before. Returns the request.
-    pub(super) fn hear(&mut self, reply: &Reply) -> Result<Request, String> {
+    /// Checks the reply to the pending request against all earlier replies. Returns the request.
+    pub(super) fn handle_reply(&mut self, reply: &Reply) -> Result<Request, String> {
         let request = self.open.take().expect("the user should have a pending request");
         self.judge(self.asked, &request, reply)?;
         Ok(request)
     }
 
     fn judge(&mut self, number: Index, request: &Request, reply: &Reply) -> CheckOutcome {
-        if reply.as_ref().is_err_and(|error| !is_about_belongings(error)) {
+        if reply.as_ref().is_err_and(|error| !depends_on_user_data(error)) {
             return Ok(());
         }
-        self.unfold();
-        let mut told = reply.clone();
-        let indexes = take(&mut told);
+        self.apply_late_writes();
+        let mut actual = reply.clone();
+        let indexes = take(&mut actual);
         let mut expected = Vec::new();
         let mut found = Vec::new();
         for possible in &self.possible {
             let mut next = possible.clone();
-            let mut right = next.belongings.carry_out(number, request, created(reply));
-            let numbers = take(&mut right);
-            if right == told && self.indexes.agree(&numbers, &indexes) {
+            let mut modeled = next.belongings.apply(number, request, created(reply));
+            let numbers = take(&mut modeled);
+            if modeled == actual && self.indexes.agree(&numbers, &indexes) {
                 found.push((next, numbers));
-            } else if !expected.contains(&(right.clone(), numbers.clone())) {
-                expected.push((right, numbers));
+            } else if !expected.contains(&(modeled.clone(), numbers.clone())) {
+                expected.push((modeled, numbers));
             }
         }
-        if found.is_empty() && self.was_once(number, request, &told, &indexes) {
+        if found.is_empty() && self.matches_past_state(number, request, &actual, &indexes) {
             return Ok(());
         }
         require!(
             !found.is_empty(),
             "api/matches-model",
             [],
-            "user {} sent {request:?} and received {told:?} with the indexes {indexes:?}, but earlier responses imply \
-             one of {expected:?}. In each expected result, the indexes are shown as the numbers of the user's requests",
+            "user {} sent {request:?} and received {actual:?} with the indexes {indexes:?}, but earlier responses imply \
+             one of {expected:?}. In the expected results, each index is replaced by the number of the user's request \
+             that produced it",
             self.names.node
         );
         if is_stale(request) {
@@ -197,56 +204,57 @@ impl User {
         Ok(())
     }
 
-    /// Judges the reply to a stale read beside the open request, which may have taken place already.
-    pub(super) fn recall(&mut self, request: &Request, reply: &Reply) -> CheckOutcome {
+    /// Checks the reply to a stale read that ran concurrently with the pending request. The pending request may already
+    /// have taken effect.
+    pub(super) fn check_stale_read(&mut self, request: &Request, reply: &Reply) -> CheckOutcome {
         if let Some(open) = self.open.clone() {
             if is_creation(&open) {
                 return Ok(());
             }
             for mut possible in self.possible.clone() {
-                // Its reply is judged when it comes.
-                let _ = possible.belongings.carry_out(self.asked, &open, Uuid::nil());
+                // The pending request's reply is checked when it arrives.
+                let _ = possible.belongings.apply(self.asked, &open, Uuid::nil());
                 self.remember(&possible.belongings);
             }
         }
         self.judge(self.asked, request, reply)
     }
 
-    /// Returns how often the user has begun anew.
-    pub(super) fn life(&self) -> u32 {
-        self.life
+    /// Returns how many times the user has started over.
+    pub(super) fn generation(&self) -> u32 {
+        self.generation
     }
 
-    /// Returns whether this is a stale read that shows an earlier state.
-    fn was_once(&self, number: Index, request: &Request, told: &Reply, indexes: &[Index]) -> bool {
+    /// Returns whether the request is a stale read and its reply matches a past state.
+    fn matches_past_state(&self, number: Index, request: &Request, actual: &Reply, indexes: &[Index]) -> bool {
         is_stale(request)
             && self.past.iter().rev().any(|past| {
-                let mut right = past.clone().carry_out(number, request, Uuid::nil());
-                let numbers = take(&mut right);
-                right == *told && self.indexes.agree(&numbers, indexes)
+                let mut modeled = past.clone().apply(number, request, Uuid::nil());
+                let numbers = take(&mut modeled);
+                modeled == *actual && self.indexes.agree(&numbers, indexes)
             })
     }
 
-    /// Returns requests that show all that belongs to the user.
-    pub(super) fn questions(&self) -> Vec<Request> {
+    /// Returns reads that together cover all of the user's data.
+    pub(super) fn all_reads(&self) -> Vec<Request> {
         super::requests::all(&self.names, &self.possible[0].belongings)
     }
 
-    /// Returns whether a reply shows what the user has.
+    /// Checks that the reply to a final read matches one of the possible current states.
     pub(super) fn has(&mut self, request: &Request, reply: &Reply) -> CheckOutcome {
-        self.unfold();
-        let mut told = reply.clone();
-        let indexes = take(&mut told);
+        self.apply_late_writes();
+        let mut actual = reply.clone();
+        let indexes = take(&mut actual);
         let is_right = self.possible.iter().any(|possible| {
-            let mut right = possible.belongings.clone().carry_out(self.asked, request, Uuid::nil());
-            let numbers = take(&mut right);
-            right == told && self.indexes.agree(&numbers, &indexes)
+            let mut modeled = possible.belongings.clone().apply(self.asked, request, Uuid::nil());
+            let numbers = take(&mut modeled);
+            modeled == actual && self.indexes.agree(&numbers, &indexes)
         });
         require!(
             is_right,
             "api/converges",
             [],
-            "the final read by user {} does not match that user's writes: {request:?} returned {told:?}",
+            "the final read by user {} does not match that user's writes: {request:?} returned {actual:?}",
             self.names.node
         );
         Ok(())
@@ -257,12 +265,12 @@ fn is_stale(request: &Request) -> bool {
     request.read_options().is_some_and(|read| read.consistency == Consistency::Stale)
 }
 
-/// Returns whether a request creates something that is named in the reply alone.
+/// Returns whether a request creates an object with a generated ID. The user learns such an ID only from the reply.
 fn is_creation(request: &Request) -> bool {
     matches!(request, Request::Session(session::Request::Create(_)) | Request::Prepared(prepared::Request::Create(_)))
 }
 
-/// Returns the ID of what a request has created.
+/// Returns the ID of the object that a request created, or the nil UUID if it created none.
 fn created(reply: &Reply) -> Uuid {
     match reply {
         Ok(Response::SessionCreated(id)) => id.0,
@@ -271,8 +279,8 @@ fn created(reply: &Reply) -> Uuid {
     }
 }
 
-/// Returns whether an error tells something of the user's belongings. All others say that nothing was done.
-fn is_about_belongings(error: &Error) -> bool {
+/// Returns whether an error depends on the user's data. All other errors only mean that the request had no effect.
+fn depends_on_user_data(error: &Error) -> bool {
     matches!(
         error,
         Error::MissingNodeRegistration

@@ -1,4 +1,4 @@
-//! The keyrings of all gossip pools in all datacenters, and the rules for commands that change them.
+//! Tracks the keyrings of all gossip pools in all datacenters, and checks the commands that change them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,13 +12,13 @@ use lictor_core::time::{Duration, Instant};
 
 use crate::check::{CheckOutcome, Checker};
 use crate::kernel::World;
-use crate::kernel::abroad::datacenter_name;
+use crate::kernel::remote::datacenter_name;
 use crate::require;
 
-/// Time after which a command with an unknown outcome has no further effect.
+/// The maximum delay before a command with an unknown outcome takes effect.
 const LATE_EFFECT: Duration = Duration::from_secs(60);
 
-/// A gossip pool. The order is the one in which the first datacenter lists results.
+/// A gossip pool. Pools sort in the order in which a reply from the first datacenter lists them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Pool {
     Wan,
@@ -32,10 +32,10 @@ impl Pool {
     }
 }
 
-/// The keyrings that one member of a pool has had.
+/// The keyring history of one member of a pool.
 #[derive(Debug, Default)]
 struct History {
-    /// Each keyring with the time at which the member got it. The primary key comes first.
+    /// Each keyring, with the time at which it took effect. The primary key comes first in a keyring.
     rings: Vec<(Instant, Vec<Key>)>,
     is_running: bool,
 }
@@ -56,9 +56,10 @@ struct Command {
     request: Request,
     /// The time at which the operator's call ended.
     end: Instant,
-    /// The results, unless the outcome is unknown.
+    /// The results, or `None` if the outcome is unknown.
     rings: Option<Vec<Ring>>,
-    /// Whether the command is a list of which a second copy may still run after the reply.
+    /// Whether this is a list command that was resent. A duplicate of such a command may still be running after the
+    /// reply.
     may_have_copy: bool,
 }
 
@@ -75,7 +76,7 @@ fn reports(rings: &[Ring], pool: &Pool, member: &str) -> bool {
     rings.iter().any(|ring| Pool::of(ring) == *pool && (ring.refused.is_some() || ring.errors.contains_key(member)))
 }
 
-/// Returns whether a keyring is in the state that a request asks for.
+/// Returns whether a keyring reflects the change that `request` makes.
 fn is_applied(request: &Request, ring: &[Key]) -> bool {
     let has = |text: &str, keys: &[Key]| parse_key(text).is_ok_and(|key| keys.contains(&key));
     match request {
@@ -92,13 +93,14 @@ pub(super) struct Ledger {
     pools: BTreeMap<Pool, BTreeMap<String, History>>,
     /// All commands, by datacenter and call.
     commands: BTreeMap<(usize, CallId), Command>,
-    /// The lists that agents have forwarded, by sender, run of the sender and call.
+    /// The list commands that agents have forwarded. Each is identified by the sender, the sender's run and the call
+    /// ID.
     forwarded_lists: BTreeSet<(PeerId, u64, CallId)>,
     /// The last time at which any keyring changed.
     pub(super) last_change: Instant,
     /// The last time at which any agent started or stopped.
     last_restart: Instant,
-    /// The datacenters whose agents have stored all other members.
+    /// The datacenters in which every agent has saved its complete member list to disk.
     pub(super) ready: BTreeSet<usize>,
     /// The datacenters whose operators have stopped.
     pub(super) stopped: BTreeSet<usize>,
@@ -160,8 +162,9 @@ impl Ledger {
         self.commands.entry(id).and_modify(|command| (command.end, command.rings) = (now, rings));
     }
 
-    /// Records a forwarded list. A resend can start a second operation, and a server finishes an operation even if the
-    /// sender cancels the call. The message does not identify its command, so a resend marks all open lists.
+    /// Records a forwarded list command. Resending the command can start a second operation, and a server finishes an
+    /// operation even if the sender cancels the call. The forwarded message does not identify the operator's command. A
+    /// resend therefore sets `may_have_copy` on all pending list commands.
     fn record_forwarded_list(&mut self, from: PeerId, forward: &Forward) {
         if self.forwarded_lists.insert((from, forward.origin, forward.id)) {
             return;
@@ -222,7 +225,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Checks that a failed change was rolled back on every member for which it reports no error.
+    /// Checks that a failed change was rolled back on every member. A member is exempt if the reply reports an error
+    /// for it.
     pub(super) fn check_failure(
         &self,
         id: (usize, CallId),
@@ -230,11 +234,12 @@ impl Ledger {
         request: &Request,
         rings: &[Ring],
     ) -> CheckOutcome {
-        // An installed key stays, and an agent that stops cannot roll anything back.
+        // An install is never rolled back, and a stopped agent cannot roll anything back.
         if matches!(request, Request::List | Request::Install(_)) || self.last_restart >= begin {
             return Ok(());
         }
-        // Other datacenters roll back to the primary key of the requesting one, which may be the requested key.
+        // Other datacenters roll back to the primary key of the requesting datacenter. That key may be the same as the
+        // requested key.
         let home = Pool::Lan(datacenter_name(id.0));
         let restores_requested_key = matches!(request, Request::Use(_))
             && self.pools[&home].values().any(|history| is_applied(request, history.at(begin)));
@@ -243,11 +248,11 @@ impl Ledger {
         let others = || self.commands.iter().filter(|(other, it)| **other != id && has_same_effect(&it.request));
         for (pool, members) in &self.pools {
             for (member, history) in members {
-                let is_excused = reports(rings, pool, member)
+                let is_exempt = reports(rings, pool, member)
                     || restores_requested_key && ![&home, &Pool::Wan].contains(&pool)
                     || others().any(|(_, other)| other.may_affect(begin, pool, member));
                 require!(
-                    is_excused || is_applied(request, history.at(begin)) || !is_applied(request, history.current()),
+                    is_exempt || is_applied(request, history.at(begin)) || !is_applied(request, history.current()),
                     "wan-keys/failure-rolled-back",
                     [],
                     "{request:?} failed, but was not rolled back on {member} in the pool {pool:?}: {rings:?}"
@@ -258,7 +263,7 @@ impl Ledger {
     }
 }
 
-/// Reports the keyrings of one datacenter to the [`Ledger`].
+/// A checker that reports the keyrings of one datacenter to the [`Ledger`].
 #[derive(Debug)]
 pub(super) struct AllKeyrings;
 

@@ -1,4 +1,4 @@
-//! One operator in each of several datacenters rotates the gossip keys of all pools. [`ledger`] judges the results.
+//! A workload in which one operator per datacenter rotates the gossip keys of all pools. [`ledger`] checks the results.
 
 mod ledger;
 
@@ -21,27 +21,27 @@ use super::timers::Timers;
 use super::{HostChange, Kind, Workload, json, read};
 use crate::check::{CheckOutcome, Checker};
 use crate::fault::Severity;
-use crate::kernel::abroad::{TIME_TO_MEET, datacenter_at};
+use crate::kernel::remote::{TIME_TO_MEET, datacenter_at};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, Phase, World};
 use crate::require;
 use crate::stats::{Counts, counts};
 use ledger::{AllKeyrings, Ledger};
 
-/// Kind of this workload.
+/// The registry entry of the `wan_keys` workload.
 pub(crate) const KIND: Kind = Kind {
     key: "wan_keys",
     draw: |rng, _| json(&Settings { pause_ms: *rng.pick(&[100, 1_000, 4_000]), takes_turns: !rng.one_in(3) }),
     build: |_, settings| Ok(Box::new(Operator::new(read(settings)?))),
 };
 
-/// Number of keys that operators choose from. The key with this number is the target of the final rotation.
+/// Number of keys that operators choose from. The final rotation uses one extra key, whose number is `KEYS`.
 const KEYS: u8 = 3;
 /// A key that is not valid base64.
 const INVALID_KEY: &str = "not a key";
-/// Number of operations that a server runs at a time.
+/// Maximum number of concurrent keyring operations on a server.
 const MAX_OPERATIONS: usize = 16;
-/// Interval at which an operator looks for the first effect of a command.
+/// The polling interval while an operator waits for the first effect of a command.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Settings of one datacenter's operator.
@@ -49,14 +49,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 struct Settings {
     /// Longest pause between two commands.
     pause_ms: u64,
-    /// Whether the operator waits while any other command is open.
+    /// Whether the operator sends a command only when no other command is pending.
     takes_turns: bool,
 }
 
 counts! {
-    /// Commands on the keyrings of all datacenters.
+    /// Counts of keyring commands.
     Commands {
-        /// Successful lists.
+        /// Successful list commands.
         listed: "listed",
         /// Successful changes.
         changed: "changed",
@@ -74,11 +74,12 @@ struct WanFile {
     servers: BTreeSet<SocketAddr>,
 }
 
-/// Scheduled step.
+/// A scheduled step of the operator.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Command,
-    /// A host is paused if a keyring has changed since this time, so that the host does not confirm the change.
+    /// Pause a host as soon as any keyring changes after the given time. The pause prevents the host from confirming
+    /// the change.
     PauseAfterChange(Instant),
 }
 
@@ -88,7 +89,7 @@ struct Operator {
     settings: Settings,
     rng: Rng,
     timers: Timers<Step>,
-    /// The number of the key to which the operator is rotating.
+    /// The number of the target key of the operator's rotation.
     target: u8,
     open_calls: usize,
     counts: Commands,
@@ -102,9 +103,9 @@ fn datacenter_count(world: &World) -> usize {
     world.plan.datacenter.as_ref().map_or(1, |place| place.datacenters)
 }
 
-/// Returns whether the agents of this datacenter know all members of their pools, and would after a restart.
+/// Returns whether this datacenter's agents know all members of their pools, and have saved their member lists to disk.
 fn is_ready(world: &mut World) -> bool {
-    let Some(directory) = world.abroad_mut().map(|abroad| abroad.directory.clone()) else { return false };
+    let Some(directory) = world.remote_mut().map(|remote| remote.directory.clone()) else { return false };
     let (all, servers, here) = (directory.concat().len(), world.plan.servers(), world.datacenter_number());
     know_each_other(world)
         && world.hosts[..servers].iter_mut().all(|host| {
@@ -233,7 +234,8 @@ impl Workload for Operator {
                         || world.plan.has_access_control(),
                     "wan-keys/busy-at-limit",
                     [],
-                    "{request:?} was rejected, although fewer than {MAX_OPERATIONS} other commands were running"
+                    "{request:?} was rejected, although fewer than {MAX_OPERATIONS} other keyring commands were \
+                     running"
                 );
                 ledger.end(id, world.now(), None);
                 return Ok(());
@@ -245,7 +247,8 @@ impl Workload for Operator {
                 !rings.is_empty() && rings.iter().all(|ring| ring.refused.is_some()),
                 "wan-keys/invalid-key-rejected",
                 [],
-                "{request:?} with an invalid key returned {rings:?}"
+                "{request:?} has an invalid key and should have been rejected in every gossip pool, but returned \
+                 {rings:?}"
             );
             ledger.end(id, world.now(), Some(Vec::new()));
             return Ok(());

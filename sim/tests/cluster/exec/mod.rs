@@ -1,4 +1,5 @@
-//! Whole `exec` jobs: the real coordinator in a cluster under default deny. The tests play the child processes.
+//! Tests of complete `exec` jobs. The tests run the real coordinator in a cluster whose default ACL policy is deny, and
+//! simulate the child processes.
 
 mod named;
 mod results;
@@ -23,7 +24,7 @@ use lictor_sim::cluster::client;
 use crate::support::SECOND;
 
 const ROOT: &str = "root";
-/// The client agents that run commands. The server, host 1, does not.
+/// The hosts of the client agents that run commands. The server, which is host 1, runs no commands.
 const NODES: [u64; 3] = [7, 8, 9];
 
 fn acl() -> config::Acl {
@@ -38,7 +39,7 @@ fn acl() -> config::Acl {
     }
 }
 
-/// Returns the named commands `deploy`, which takes a version, and `reboot`.
+/// Returns the definitions of two named commands: `deploy`, which takes a version, and `reboot`.
 fn commands() -> Commands {
     let mut version = Parameter::default();
     version.pattern = "[0-9]+".to_owned();
@@ -71,7 +72,7 @@ fn set_policy(cluster: &mut Cluster, name: &str, rules: &str) -> Reply {
     cluster.ask_as(1, ROOT, acl::Request::Change(Box::new(Change::SetPolicy(policy))))
 }
 
-/// Creates a token that has these rules and may find the targets of a job. Returns its secret.
+/// Creates a token that has `rules`, plus the read access needed to find a job's targets. Returns the token's secret.
 fn token(cluster: &mut Cluster, rules: &str) -> String {
     let secret = cluster.rng().uuid().to_string();
     let reads = ["agent", "node", "service"].map(|kind| format!("{kind}_prefix \"\" {{ policy = \"read\" }}\n"));
@@ -94,7 +95,8 @@ fn as_root() -> Options {
     Options { token: Some(ROOT.to_owned()), ..Options::default() }
 }
 
-/// Returns the commands that agents have started since the last call, with their hosts.
+/// Returns the commands that agents have started since this function was last called. Each command is paired with its
+/// host.
 fn take_started(cluster: &mut Cluster) -> Vec<(u64, RunId)> {
     let started = cluster.take_child_actions().into_iter().filter_map(|(host, action)| match action {
         Action::Start { id, .. } => Some((host, id)),

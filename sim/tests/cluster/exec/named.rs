@@ -1,4 +1,4 @@
-//! Named commands: who may run them, and what write access to `_rexec` cannot do.
+//! Tests that only authorized tokens can run named commands, and that write access to `_rexec` is not enough.
 
 use lictor_core::api::agent::{self, Reloadable};
 use lictor_core::api::event::{self, Event as UserEvent};
@@ -14,7 +14,7 @@ use super::*;
 use crate::support::{ClusterExt as _, DONE};
 
 const MAY_DEPLOY: &str = r#"command "deploy" { policy = "write" }"#;
-/// Everything that shell jobs need, and more.
+/// Rules that grant more permissions than a shell job needs.
 const MAY_WRITE_ALL: &str = r#"key_prefix "" { policy = "write" } event_prefix "" { policy = "write" }
     session_prefix "" { policy = "write" } exec = "write""#;
 
@@ -39,7 +39,7 @@ fn assert_denied(reply: &Reply) {
     assert!(matches!(reply, Err(Error::Lacks { .. } | Error::PermissionDenied)), "{reply:?}");
 }
 
-/// Runs a job of the command `deploy` until it is written, but not announced. Returns its path.
+/// Runs a `deploy` job until the job is in the store but has not been announced yet. Returns the job's path.
 fn written(job: &mut Job, cluster: &mut Cluster) -> JobPath {
     assert!(job.run_until(cluster, SECOND, |job, _| job.events.contains(&CoordinatorEvent::JobWritten)));
     let session = job.events.iter().find_map(|event| match event {
@@ -63,7 +63,7 @@ fn token_with_one_command_runs_that_command_and_nothing_else() {
         assert!(env.contains(&(name.to_owned(), value.to_owned())), "{env:?}");
     }
     let run = job.next_start(&mut cluster);
-    // The coordinator has to renew its session in this time.
+    // This wait is long enough that the coordinator has to renew its session.
     job.assert_nothing_starts(&mut cluster, SECOND * 10);
     exit(&mut cluster, run, 0);
     assert_eq!(job.finish(&mut cluster), Outcome::Success);
@@ -134,7 +134,7 @@ fn named_job_cannot_be_replayed_or_retargeted() {
     let path = written(&mut job, &mut cluster);
     job.next_start(&mut cluster);
 
-    // Without its memory and its acknowledgement, the agent cannot tell that it has run the job.
+    // The agent restarts and its acknowledgement is deleted, so it has no record of having run the job.
     cluster.restart(7);
     cluster.join(7, 1);
     let prefix = format!("{}n7/", path.root()).into();
@@ -156,7 +156,7 @@ fn named_job_cannot_be_replayed_or_retargeted() {
 }
 
 #[test]
-fn agent_refuses_what_its_configuration_does_not_allow_after_a_reload() {
+fn agent_rejects_commands_disallowed_by_a_reload() {
     let mut cluster = cluster_with(5, |_, _| {});
     let mut config = cluster.agent(7).view().config().clone();
     config.exec.commands.only_named = true;

@@ -1,4 +1,4 @@
-//! The results of a job: silent and skipped nodes, commands that cannot start, and timeouts.
+//! Tests of job results: silent and skipped nodes, commands that cannot start, and timeouts.
 
 use lictor_core::api::acl::AgentToken;
 use lictor_core::api::agent;
@@ -21,7 +21,7 @@ fn silent_node_fails_the_job_if_its_token_was_set_at_run_time() {
 }
 
 #[test]
-fn failed_and_older_members_are_skipped_and_a_start_failure_has_its_reason() {
+fn failed_and_older_members_are_skipped_and_start_failures_report_a_reason() {
     let mut cluster =
         cluster_with(2, |host, config| config.protocol = if host == 8 { Protocol::V9 } else { Protocol::NEWEST });
     cluster.power_off(9);
@@ -47,7 +47,7 @@ fn timeout_terminates_and_then_kills_the_command() {
         assert!(job.run_until(&mut cluster, SECOND * 11, |_, cluster| cluster.child_actions().contains(&sent)));
         assert!((cluster.now().since(started).as_secs_f64() - seconds).abs() < 0.1, "{signal:?}");
     }
-    // A command that catches the signal and exits with 0 has timed out all the same.
+    // A command that catches the signal and exits with 0 still counts as timed out.
     exit(&mut cluster, run, 0);
     assert_eq!(job.finish(&mut cluster), Outcome::Unsuccessful);
     let result = &job.summary().results[0];

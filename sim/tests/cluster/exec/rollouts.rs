@@ -1,4 +1,4 @@
-//! Selection by service and metadata, dry runs, and rollouts with a health gate.
+//! Tests of node selection by service and metadata, dry runs, and rollouts that wait for health checks.
 
 use lictor_core::api::agent::{self, CheckDefinition, ServiceDefinition};
 use lictor_core::io::CheckResult;
@@ -72,7 +72,7 @@ fn dry_run_lists_the_selected_nodes_and_writes_nothing() {
 }
 
 #[test]
-fn next_node_waits_for_a_result_from_after_the_command() {
+fn next_node_waits_for_a_check_result_after_the_command() {
     let mut cluster = with_web(2);
     let mut job = Job::new(deploy("1"), gated(0));
     for host in NODES {
@@ -107,7 +107,7 @@ fn check_run_that_began_before_the_command_ended_does_not_count() {
 }
 
 #[test]
-fn rollout_stops_when_its_budget_of_failures_is_used_up() {
+fn rollout_stops_after_exceeding_max_failures() {
     let mut cluster = with_web(4);
     let mut job = Job::new(shell(), gated(1));
     let first = job.next_start(&mut cluster);

@@ -1,4 +1,5 @@
-//! Encrypted gossip: keys from the configuration and the disk, and key rotation in a running cluster.
+//! Tests of encrypted gossip: loading keys from the configuration and from disk, and rotating keys in a running
+//! cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,7 +47,7 @@ fn start_cluster(seed: u64) -> Cluster {
     cluster
 }
 
-/// Keyring calls and their effects.
+/// Helpers for running keyring operations and observing their effects.
 trait Keyrings {
     /// Runs a keyring operation. Returns the results for the WAN pool and the LAN pool.
     fn operate(&mut self, n: u64, request: Request) -> (Ring, Ring);
@@ -76,7 +77,7 @@ fn keys(pairs: &[(&str, usize)]) -> BTreeMap<String, usize> {
 }
 
 #[test]
-fn keys_are_replaced_while_packets_are_lost() {
+fn key_rotation_succeeds_despite_packet_loss() {
     let mut cluster = start_cluster(1);
     cluster.set_packet_loss(8);
     cluster.set_packet_duplication(5);
@@ -99,7 +100,7 @@ fn keys_are_replaced_while_packets_are_lost() {
     assert_eq!(cluster.failures(), 0, "{:#?}", cluster.notices());
 }
 
-/// Repeats an operation until all members have answered, as an operator does.
+/// Retries an operation until all members respond, as an operator would. Gives up after four attempts.
 fn retry(cluster: &mut Cluster, at: u64, request: &Request) -> (Ring, Ring) {
     for _ in 0..3 {
         let (wan, lan) = cluster.operate(at, request.clone());
@@ -136,7 +137,7 @@ fn changed_keyring_survives_a_crash() {
 }
 
 #[test]
-fn agent_with_another_key_stays_out_and_both_sides_say_why() {
+fn agent_with_a_different_key_cannot_join_and_both_sides_report_it() {
     let mut cluster = start_cluster(3);
     cluster.start(encrypted(server(6), NEW));
     cluster.start(server(7));
@@ -155,7 +156,7 @@ fn agent_with_another_key_stays_out_and_both_sides_say_why() {
 }
 
 #[test]
-fn keys_that_are_not_keys_reach_nobody() {
+fn invalid_and_unknown_keys_are_rejected() {
     let mut cluster = start_cluster(4);
     for (key, why) in [("bad", "illegal base64 data at input byte 0"), ("YWJj", "key size must be 16, 24 or 32 bytes")]
     {
@@ -168,7 +169,7 @@ fn keys_that_are_not_keys_reach_nobody() {
 }
 
 #[test]
-fn invented_members_do_not_fill_the_catalog() {
+fn forged_members_do_not_flood_the_catalog() {
     let mut cluster = three_servers(5);
     let leader = cluster.leader().unwrap();
     let record = |n: u16| Record {
@@ -203,14 +204,14 @@ fn invented_members_do_not_fill_the_catalog() {
     assert!(servers.into_iter().all(|member| member.status() == Status::Alive));
 }
 
-/// Returns the number of agents that have a key as their primary key.
+/// Returns the number of agents whose primary key is `key`.
 fn users(cluster: &Cluster, key: &str) -> usize {
     let key = parse_key(key).unwrap();
     cluster.agents().filter(|(_, agent)| *agent.gossip().encryption().unwrap().keyring.primary() == key).count()
 }
 
 #[test]
-fn member_that_has_failed_is_named_by_every_command() {
+fn every_keyring_change_reports_a_failed_member() {
     let mut cluster = start_cluster(6);
     assert_eq!(cluster.operate(1, Request::Install(NEW.to_owned())).1.error(), None);
     cluster.power_off(3);
@@ -234,7 +235,7 @@ fn member_that_has_failed_is_named_by_every_command() {
 }
 
 #[test]
-fn restarted_agent_changes_no_keys_alone() {
+fn isolated_restarted_agent_does_not_change_keys() {
     let mut cluster = start_cluster(7);
     assert_eq!(cluster.operate(1, Request::Install(NEW.to_owned())).1.error(), None);
     cluster.run(SECOND * 2);
@@ -255,7 +256,7 @@ fn restarted_agent_changes_no_keys_alone() {
 }
 
 #[test]
-fn change_that_a_full_disk_refuses_is_taken_back() {
+fn change_is_rolled_back_if_a_disk_is_full() {
     let mut cluster = start_cluster(8);
     assert_eq!(cluster.operate(1, Request::Install(NEW.to_owned())).1.error(), None);
     cluster.fill_disk(4, true);
@@ -322,7 +323,8 @@ fn change_that_is_resent_while_it_runs_is_not_started_again() {
     let mut cluster = start_single_server(9);
     cluster.record_messages();
     let call = cluster.call(2, Request::Use(NEW.to_owned()));
-    // The server has confirmed its run by now. The change then waits for agent 2, whose probe gets no answer.
+    // By this point the server has confirmed its run ID. The change then waits for agent 2, which does not answer the
+    // probe.
     cluster.run(Duration::from_millis(25));
     cluster.cut(1, 2);
     cluster.run(SECOND * 2);
@@ -359,7 +361,7 @@ fn change_that_is_resent_after_a_lost_reply_does_not_undo_a_later_change() {
 }
 
 #[test]
-fn change_from_an_older_agent_need_not_name_the_run() {
+fn change_from_an_older_agent_needs_no_run_id() {
     let mut cluster = start_single_server(11);
     let call = Call::new(Request::Use(NEW.to_owned()));
     let envelope = Envelope {

@@ -1,4 +1,4 @@
-//! Membership: joining, failing, leaving, rejoining, and name conflicts.
+//! Tests of membership: joining, failing, leaving, rejoining, and name conflicts.
 
 use lictor_core::api::agent::{Member, MemberStatus, Request};
 use lictor_core::api::operator::Request as Operator;
@@ -11,7 +11,7 @@ use lictor_sim::cluster::{gossip_address, initial_servers, server};
 use crate::support::{ClusterExt as _, DONE, SECOND};
 
 /// Starts agents that have not joined each other.
-fn strangers(count: u64) -> Cluster {
+fn unjoined_agents(count: u64) -> Cluster {
     let mut cluster = Cluster::new(1);
     (1..=count).for_each(|n| cluster.start(server(n)));
     cluster
@@ -19,7 +19,7 @@ fn strangers(count: u64) -> Cluster {
 
 /// Starts agents and joins all of them to the first one.
 fn pool(count: u64) -> Cluster {
-    let mut cluster = strangers(count);
+    let mut cluster = unjoined_agents(count);
     for n in 2..=count {
         assert_eq!(cluster.join_all(n, &["10.0.0.1"]), Ok(Response::Joined(1)));
     }
@@ -30,9 +30,9 @@ fn pool(count: u64) -> Cluster {
     cluster
 }
 
-/// Calls about the LAN pool.
+/// Helpers for calls that concern the LAN pool.
 trait Membership {
-    /// Joins an agent to others, and waits for the result.
+    /// Makes agent `n` join `addresses`, and waits for the result.
     fn join_all(&mut self, n: u64, addresses: &[&str]) -> Reply;
 
     fn pool_members(&mut self, n: u64) -> Vec<Member>;
@@ -71,7 +71,7 @@ fn force_leave(node: &str, prune: bool) -> Request {
 
 #[test]
 fn agents_form_a_pool_through_one_address() {
-    let mut cluster = strangers(3);
+    let mut cluster = unjoined_agents(3);
     assert_eq!(cluster.join_all(2, &["10.0.0.1"]), Ok(Response::Joined(1)));
     assert_eq!(cluster.join_all(3, &["10.0.0.1:8301"]), Ok(Response::Joined(1)));
     cluster.run(SECOND * 5);
@@ -84,14 +84,14 @@ fn agents_form_a_pool_through_one_address() {
         assert_eq!(members[1].tags["port"], "8300");
     }
     let joined = PoolEvent::Joined { name: "n3".into(), address: gossip_address(3) };
-    assert_eq!(cluster.pool_events(2).iter().filter(|news| **news == joined).count(), 1);
+    assert_eq!(cluster.pool_events(2).iter().filter(|event| **event == joined).count(), 1);
     let Ok(Response::Members(wan)) = cluster.ask(1, Request::Members { wan: true }) else { panic!("no members") };
     assert_eq!(wan.iter().map(|member| (member.name.as_str(), member.port)).collect::<Vec<_>>(), [("n1.dc1", 8302)]);
 }
 
 #[test]
 fn failed_join_names_each_address_and_reason() {
-    let mut cluster = strangers(2);
+    let mut cluster = unjoined_agents(2);
     cluster.set_host_name("two.example", vec![gossip_address(9).ip(), gossip_address(2).ip()]);
     let mut error = |addresses: &[&str]| cluster.join_all(1, addresses).unwrap_err().to_string();
     assert_eq!(
@@ -104,7 +104,7 @@ fn failed_join_names_each_address_and_reason() {
          * Failed to resolve nowhere:99: lookup nowhere: no such host"
     );
     assert_eq!(error(&[""]), "1 error(s) occurred:\n\n* Failed to resolve : lookup : no such host");
-    // Joining oneself works, and one agent that answers is enough.
+    // An agent can join itself, and a join succeeds if any one address responds.
     assert_eq!(cluster.join_all(1, &["10.0.0.1", "10.0.0.9"]), Ok(Response::Joined(1)));
     assert_eq!(cluster.join_all(1, &["two.example"]), Ok(Response::Joined(1)));
     assert_eq!(cluster.pool_members(2).len(), 2);
@@ -170,7 +170,7 @@ fn retry_join_continues_until_an_agent_answers() {
     cluster.start(first);
     cluster.run(SECOND * 100);
     let attempts: Vec<u32> = (cluster.pool_events(1).into_iter())
-        .filter_map(|news| if let PoolEvent::RetryFailed { attempt, .. } = news { Some(attempt) } else { None })
+        .filter_map(|event| if let PoolEvent::RetryFailed { attempt, .. } = event { Some(attempt) } else { None })
         .collect();
     assert_eq!(
         attempts,
@@ -186,7 +186,7 @@ fn retry_join_continues_until_an_agent_answers() {
 }
 
 #[test]
-fn retry_join_goes_on_if_those_who_joined_us_are_gone() {
+fn retry_join_resumes_after_all_other_members_fail() {
     let mut cluster = Cluster::new(1);
     let mut first = server(1);
     (first.gossip.retry_join, first.gossip.retry_max) = (vec!["10.0.0.2".into()], 2);
@@ -204,9 +204,9 @@ fn retry_join_goes_on_if_those_who_joined_us_are_gone() {
     assert_eq!(cluster.pool_events(1).last(), Some(&PoolEvent::RetrySucceeded { contacted: 1 }));
 }
 
-/// Two client agents that reach only each other keep looking for a server.
+/// Two client agents can reach only each other. They must keep looking for a server.
 #[test]
-fn clients_find_the_servers_that_have_replaced_theirs() {
+fn client_agents_find_replacement_servers() {
     let mut cluster = Cluster::new(1);
     cluster.start(server(1));
     for n in [2, 3] {
@@ -241,7 +241,7 @@ fn retry_join_gives_up_after_retry_max() {
 
 #[test]
 fn members_are_saved_once_a_full_disk_has_space() {
-    let mut cluster = strangers(2);
+    let mut cluster = unjoined_agents(2);
     cluster.run(SECOND);
     cluster.fill_disk(2, true);
     assert_eq!(cluster.join_all(2, &["10.0.0.1"]), Ok(Response::Joined(1)));
@@ -260,14 +260,14 @@ fn restarted_agent_rejoins_its_pool() {
     let mut cluster = pool(4);
     cluster.run(SECOND * 10);
     assert!(cluster.has_file(2, "agent/members"));
-    // Only one of its former members is still running.
+    // Only one of the agent's former peers is still running.
     for n in [1, 2, 4] {
         cluster.power_off(n);
     }
     cluster.restart(2);
     cluster.wait_for("it is back", SECOND * 10, |cluster| cluster.status(2, "n3") == Some(MemberStatus::Alive));
     assert!(cluster.pool_events(2).contains(&PoolEvent::Rejoined { address: gossip_address(3) }));
-    // Once all former members are gone, the agent retries for as long as it is alone.
+    // If all former peers are down, the agent keeps retrying until it finds one.
     cluster.power_off(2);
     cluster.power_off(3);
     cluster.clear_notices();
@@ -280,7 +280,7 @@ fn restarted_agent_rejoins_its_pool() {
 }
 
 #[test]
-fn halves_that_restart_while_they_are_apart_meet_again() {
+fn partitioned_halves_reconnect_after_restarting() {
     let mut cluster = pool(4);
     cluster.run(SECOND * 5);
     cluster.partition(&[1, 2], &[3, 4]);
@@ -300,7 +300,7 @@ fn halves_that_restart_while_they_are_apart_meet_again() {
         .wait_for("all know each other", SECOND * 120, |cluster| (1..=4).all(|n| cluster.pool_members(n).len() == 4));
 }
 
-/// Two of three members find each other again, then look for the third, whose disk was erased.
+/// Two of three members reconnect after a restart. They then look for the third member, whose disk was wiped.
 #[test]
 fn wiped_agent_is_found_by_its_former_pool() {
     let mut cluster = pool(3);
@@ -355,11 +355,11 @@ fn restarted_agent_receives_only_missed_events() {
 }
 
 #[test]
-fn foreign_datacenter_is_kept_out() {
+fn agent_from_another_datacenter_cannot_join() {
     let mut cluster = pool(2);
-    let stranger = Config { datacenter: "dc2".into(), ..server(3) };
-    let stranger = Config { gossip: Gossip::new(gossip_address(3), "dc2"), ..stranger };
-    cluster.start(stranger);
+    let outsider = Config { datacenter: "dc2".into(), ..server(3) };
+    let outsider = Config { gossip: Gossip::new(gossip_address(3), "dc2"), ..outsider };
+    cluster.start(outsider);
     let error = cluster.join_all(3, &["10.0.0.1"]).unwrap_err().to_string();
     assert!(error.contains("10.0.0.1:8301"), "{error}");
     assert!(cluster.join_all(3, &["10.0.0.1"]).is_err());
@@ -369,7 +369,7 @@ fn foreign_datacenter_is_kept_out() {
 }
 
 #[test]
-fn agent_with_a_taken_name_stops() {
+fn agent_with_a_duplicate_name_stops() {
     for (members, through) in [(1, "10.0.0.1"), (2, "10.0.0.2"), (4, "10.0.0.3")] {
         let mut cluster = pool(members);
         cluster.start(Config { name: "n1".into(), ..server(9) });

@@ -1,4 +1,4 @@
-//! Agents in a gossip pool.
+//! Tests of agents in a gossip pool.
 
 mod keyring;
 mod membership;

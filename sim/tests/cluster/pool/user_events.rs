@@ -1,5 +1,5 @@
-//! User events under faults. No agent receives an event twice, even after a restart, and every agent eventually receives all
-//! events that were fired while it was running. Each seed is one schedule.
+//! Tests of user events under faults. No agent may receive an event twice, even after a restart. If an agent is running
+//! when an event is fired, the agent must eventually receive that event. Each seed produces a different fault schedule.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +39,7 @@ struct Listener {
     started: Instant,
     /// The events in the last reply.
     listed: Vec<Uuid>,
-    /// All events that any agent on this host has received.
+    /// All events received on this host, across restarts of its agent.
     received: BTreeSet<Uuid>,
 }
 
@@ -108,7 +108,8 @@ impl Pool {
         self.firing.push((call, n, self.cluster.now()));
     }
 
-    /// Collects the replies to the calls that fire events. An agent replies once the event is in its own list.
+    /// Collects the replies to the calls that fire events. An agent replies once it has added the event to its own
+    /// event list.
     fn take_fired(&mut self) {
         for (call, n, at) in std::mem::take(&mut self.firing) {
             match self.cluster.take_reply(call) {
@@ -131,7 +132,8 @@ impl Pool {
         panic!("they do not find each other");
     }
 
-    /// Checks that each event of an agent that is still running has reached all agents that have run since it was fired.
+    /// Checks that each event has reached all agents, except for agents that have been down since the event was fired.
+    /// Skips an event if its sender has restarted in the meantime.
     fn check_all_received(&mut self) {
         self.take_fired();
         for (id, by, at) in self.fired.iter().filter(|(_, by, at)| self.listeners[by].started <= *at) {

@@ -1,5 +1,5 @@
-//! Services and checks that are registered with a single server through the API. These tests cover the integration of the
-//! registrations' state machine with the agent.
+//! Tests that register services and checks with a single server through the API. They cover the integration of the
+//! registration state machine with the agent.
 
 use lictor_core::api::agent::{CheckDefinition, Request, ServiceDefinition};
 use lictor_core::api::{Error, Reply, Response, catalog};
@@ -11,7 +11,7 @@ use lictor_sim::cluster::{client, initial_servers};
 
 use crate::support::{ClusterExt as _, DONE, SECOND};
 
-/// Starts a single server and runs until it leads.
+/// Starts a single server and runs until it is the leader.
 fn lone_server(seed: u64) -> Cluster {
     let mut cluster = Cluster::new(seed);
     initial_servers(1).into_iter().for_each(|config| cluster.start(config));
@@ -19,7 +19,7 @@ fn lone_server(seed: u64) -> Cluster {
     cluster
 }
 
-fn ask_at_once(cluster: &mut Cluster, request: Request) -> Reply {
+fn ask_immediately(cluster: &mut Cluster, request: Request) -> Reply {
     let call = cluster.call(1, request);
     cluster.take_reply(call).expect("a reply at once").1
 }
@@ -35,7 +35,7 @@ fn instances(cluster: &mut Cluster, name: &str) -> usize {
 
 /// Returns the registered checks and their statuses.
 fn checks(cluster: &mut Cluster) -> Vec<(String, String)> {
-    match ask_at_once(cluster, Request::Checks) {
+    match ask_immediately(cluster, Request::Checks) {
         Ok(Response::LocalChecks(checks)) => checks.into_iter().map(|check| (check.id, check.status)).collect(),
         other => panic!("{other:?}"),
     }
@@ -50,20 +50,20 @@ fn web() -> Request {
 #[test]
 fn registration_is_in_the_catalog_once_answered() {
     let mut cluster = lone_server(1);
-    assert_eq!(ask_at_once(&mut cluster, web()), DONE);
+    assert_eq!(ask_immediately(&mut cluster, web()), DONE);
     assert_eq!(instances(&mut cluster, "web"), 1);
     let update = Request::UpdateCheck { id: "service:web".into(), status: "passing".into(), output: String::new() };
-    assert_eq!(ask_at_once(&mut cluster, update), DONE);
+    assert_eq!(ask_immediately(&mut cluster, update), DONE);
     cluster.restart(1);
     cluster.run(SECOND);
     assert_eq!(checks(&mut cluster), [("service:web".to_owned(), "passing".to_owned())]);
-    assert_eq!(ask_at_once(&mut cluster, Request::DeregisterService { id: "web".into() }), DONE);
+    assert_eq!(ask_immediately(&mut cluster, Request::DeregisterService { id: "web".into() }), DONE);
     assert_eq!(instances(&mut cluster, "web"), 0);
     cluster.restart(1);
     assert_eq!(checks(&mut cluster), []);
 }
 
-/// A crash may or may not lose a registration that was not acknowledged.
+/// A registration that was not acknowledged may or may not survive a crash.
 #[test]
 fn registration_is_durable_once_answered() {
     let mut lost = 0;
@@ -83,18 +83,18 @@ fn registration_is_durable_once_answered() {
         assert!(checks.iter().any(|(id, _)| id == "service:web"), "what was answered is kept: {checks:?}");
         lost += usize::from(checks.len() == 1);
         cluster.disks().full = true;
-        assert_eq!(ask_at_once(&mut cluster, web()), Err(Error::DiskFull));
+        assert_eq!(ask_immediately(&mut cluster, web()), Err(Error::DiskFull));
     }
     assert!(lost > 0, "no crash ever lost anything");
 }
 
 #[test]
-fn request_without_effect_is_answered_at_once() {
+fn no_op_request_is_answered_immediately() {
     let mut cluster = lone_server(1);
     cluster.disks().task_latency = SECOND * 1000..SECOND * 1000;
     let off = Request::NodeMaintenance { enable: false, reason: String::new() };
     for request in [off, Request::DeregisterCheck { id: "nosuch".into() }, Request::Redefine(Box::default())] {
-        assert_eq!(ask_at_once(&mut cluster, request), DONE);
+        assert_eq!(ask_immediately(&mut cluster, request), DONE);
     }
 }
 
@@ -103,30 +103,30 @@ fn check_run_result_sets_the_status() {
     let mut cluster = lone_server(1);
     let (name, tcp) = ("c".into(), "h:1".into());
     let check = CheckDefinition { name, tcp, interval: SECOND * 5, ..CheckDefinition::default() };
-    assert_eq!(ask_at_once(&mut cluster, Request::RegisterCheck(Box::new(check))), DONE);
+    assert_eq!(ask_immediately(&mut cluster, Request::RegisterCheck(Box::new(check))), DONE);
     cluster.run(SECOND * 5);
     let (_, run) = cluster.take_check_runs().remove(0);
     cluster.input(1, Input::CheckDone { id: run.id, finding: CheckResult::Connected });
     assert_eq!(checks(&mut cluster), [("c".to_owned(), "passing".to_owned())]);
 }
 
-/// The serf check and the `consul` service belong to the servers, in any letter case.
+/// The serf check and the `consul` service are managed by the servers. Their IDs are matched case-insensitively.
 #[test]
-fn entries_of_the_servers_are_not_for_clients_to_remove() {
+fn clients_cannot_deregister_the_serf_check_or_consul_service() {
     let mut cluster = lone_server(5);
     let index = cluster.last_index();
-    assert_eq!(ask_at_once(&mut cluster, Request::DeregisterCheck { id: "SERFHEALTH".into() }), DONE);
+    assert_eq!(ask_immediately(&mut cluster, Request::DeregisterCheck { id: "SERFHEALTH".into() }), DONE);
     for id in ["consul", "Consul"] {
-        let reply = ask_at_once(&mut cluster, Request::DeregisterService { id: id.into() });
+        let reply = ask_immediately(&mut cluster, Request::DeregisterService { id: id.into() });
         assert_eq!(reply, Err(Error::ProtectedService));
     }
     cluster.run(SECOND * 5);
     assert_eq!(cluster.log_after(index), [""; 0]);
 }
 
-/// An agent that has backed off for lack of servers syncs as soon as it finds one.
+/// An agent backs off while it knows no server. It must sync as soon as it finds a server.
 #[test]
-fn services_are_in_the_catalog_as_soon_as_there_is_a_server() {
+fn services_sync_as_soon_as_a_server_is_found() {
     let mut cluster = lone_server(6);
     cluster.start(client(9));
     assert_eq!(cluster.ask(9, web()), DONE);

@@ -1,4 +1,5 @@
-//! A server and a client agent under default deny, with narrow tokens.
+//! A test fixture with a server, a client agent and several tokens with limited permissions. The default ACL policy is
+//! deny.
 
 use lictor_core::acl::Enforced;
 use lictor_core::api::acl::{self, NewToken};
@@ -12,11 +13,11 @@ use super::{service, ttl};
 use crate::support::SECOND;
 
 pub(super) const ROOT: &str = "root";
-/// The client agent, and the name of its node.
+/// The host number of the client agent. `NODE` is its node name.
 pub(super) const ME: u64 = 9;
 pub(super) const NODE: &str = "n9";
 
-/// Secrets and their rules.
+/// The secret and the rules of each token.
 const TOKENS: [(&str, &str); 6] = [
     ("agent", r#"node "n9" { policy = "write" } service_prefix "" { policy = "read" }"#),
     ("web", r#"service "web" { policy = "write" } key_prefix "none" { policy = "deny" }"#),
@@ -40,12 +41,13 @@ fn acl(agent_token: &str) -> Acl {
     }
 }
 
-/// Returns the configuration of the client agent, whose token has the rules of a node identity.
+/// Returns the configuration of the client agent. The agent's token has the rules of a node identity.
 pub(super) fn client_config() -> Config {
     Config { acl: acl("agent"), ..client(ME) }
 }
 
-/// Starts a server that has the tokens and knows `protocol`, and a client agent with a changed configuration.
+/// Starts a server that supports `protocol`, creates the tokens, and starts a client agent. `change` modifies the
+/// client agent's configuration.
 pub(super) fn start_cluster(protocol: Protocol, change: impl FnOnce(&mut Config)) -> Cluster {
     let mut cluster = Cluster::new(1);
     let acl = Acl { master_token: Some(ROOT.to_owned()), ..acl(ROOT) };
@@ -59,7 +61,7 @@ pub(super) fn start_cluster(protocol: Protocol, change: impl FnOnce(&mut Config)
     cluster
 }
 
-/// Starts the client agent, or starts it again, with a changed configuration.
+/// Starts or restarts the client agent, with its configuration modified by `change`.
 pub(super) fn start_client(cluster: &mut Cluster, change: impl FnOnce(&mut Config)) {
     let mut config = client_config();
     change(&mut config);
@@ -68,7 +70,7 @@ pub(super) fn start_client(cluster: &mut Cluster, change: impl FnOnce(&mut Confi
     cluster.run(SECOND * 5);
 }
 
-/// Returns a service with a TTL check whose ID is generated.
+/// Returns a service with a TTL check. The check has no explicit ID, so the agent generates one.
 pub(super) fn checked(id: &str, name: &str) -> ServiceDefinition {
     ServiceDefinition { checks: vec![ttl("", 3_600)], ..service(id, name) }
 }

@@ -1,4 +1,4 @@
-//! Services and checks that are registered with an agent, and their way into the catalog.
+//! Tests of registering services and checks with an agent, and of syncing them to the catalog.
 
 mod agent;
 mod guarded;

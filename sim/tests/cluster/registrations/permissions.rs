@@ -1,4 +1,4 @@
-//! Authorization of requests about an agent's own services and checks.
+//! Tests the authorization of requests for an agent's local services and checks.
 
 use lictor_core::api::agent::{CheckDefinition, LaterKinds, Request, ServiceDefinition};
 use lictor_core::api::{Error, Reply, Response};
@@ -11,7 +11,8 @@ use super::guarded::{ME, ROOT, checked, register, start_client, start_cluster};
 use super::{seconds, service, ttl};
 use crate::support::{DONE, SECOND};
 
-/// Returns a cluster whose client agent has a failing instance `i7` of `pay`, a failing node check `disk`, and `web`.
+/// Returns a cluster whose client agent has three registrations: a failing instance `i7` of the service `pay`, a
+/// failing node check `disk`, and the service `web`.
 fn shared_agent() -> Cluster {
     let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
     assert_eq!(cluster.ask_as(ME, "pay", register(checked("i7", "pay"))), DONE);
@@ -27,7 +28,7 @@ fn update(id: &str, status: &str) -> Request {
     Request::UpdateCheck { id: id.into(), status: status.into(), output: "private".into() }
 }
 
-/// Returns every request that registers `check` for the service `web`.
+/// Returns one request for each way to register `check` for the service `web`.
 fn ways_to_register(check: &CheckDefinition) -> [Request; 3] {
     let web = Box::new(ServiceDefinition { checks: vec![check.clone()], ..service("", "web") });
     let alone = CheckDefinition { service_id: "web".into(), ..check.clone() };
@@ -48,7 +49,7 @@ fn script() -> CheckDefinition {
 }
 
 #[test]
-fn service_token_takes_no_id_of_another_owner() {
+fn service_token_cannot_take_over_ids_of_other_owners() {
     let mut cluster = shared_agent();
     assert_eq!(cluster.ask_as(ME, "pay", register(checked("x:1", "pay"))), DONE);
     let ids = ["service:i7", "SERVICE:I7", "disk", "Disk", "serfHealth", "serfhealth", "_node_maintenance"];
@@ -56,7 +57,7 @@ fn service_token_takes_no_id_of_another_owner() {
     let mut requests: Vec<_> =
         ids.flat_map(|id| ways_to_register(&CheckDefinition { id: id.into(), ..ttl("c", 9) })).collect();
     requests.extend(["i7", "I7"].map(|id| register(service(id, "web"))));
-    // The generated ID of its first check is that of the check of `x:1`.
+    // The first check of `x` gets the same generated ID as the check of `x:1`.
     requests.push(register(ServiceDefinition { checks: vec![ttl("", 9), ttl("", 9)], ..service("x", "web") }));
     requests.push(Request::RegisterCheck(Box::new(CheckDefinition { service_id: "web".into(), ..ttl("disk", 9) })));
     requests.extend([update("service:i7", "passing"), update("disk", "passing")]);
@@ -115,7 +116,7 @@ fn unreadable_and_absent_objects_get_the_same_answers() {
         assert_eq!(answers(&mut cluster, id), absent, "{id}");
         assert_eq!(cluster.agent(ME).local().check(&format!("service:{id}")).unwrap().status, "critical");
     }
-    // Clients register again when they get this error for their own check.
+    // When a client gets this error for its own check, it registers the check again.
     let own = cluster.ask_as(ME, "web", update("service:web-8080", "passing"));
     assert_eq!(own, Err(Error::NoTtl("service:web-8080".into())));
 }
@@ -133,7 +134,7 @@ fn health_counts_unreadable_node_checks_without_showing_them() {
 }
 
 #[test]
-fn alias_reads_only_what_its_token_may_read() {
+fn alias_check_reads_only_data_that_its_token_may_read() {
     let mut cluster = shared_agent();
     let alias = |service: &str, node: &str| {
         let later = LaterKinds { alias_service: service.into(), alias_node: node.into(), ..LaterKinds::default() };

@@ -1,4 +1,4 @@
-//! The tokens with which an agent writes its node, its services and its checks to the catalog.
+//! Tests which tokens an agent uses to write its node, services and checks to the catalog.
 
 use lictor_core::api::acl::{self, AgentToken};
 use lictor_core::api::agent::{Request, ServiceDefinition};
@@ -77,7 +77,7 @@ fn service_is_written_although_the_node_is_refused() {
 }
 
 #[test]
-fn deregistration_outlives_the_token_of_the_service() {
+fn deregistration_succeeds_after_the_service_token_is_deleted() {
     let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
     assert_eq!(cluster.ask_as(ME, "web", register(checked("", "web"))), DONE);
     cluster.run(SECOND);
@@ -88,7 +88,7 @@ fn deregistration_outlives_the_token_of_the_service() {
 }
 
 #[test]
-fn deregistration_without_an_agent_token_uses_that_of_the_service() {
+fn deregistration_without_an_agent_token_uses_the_service_token() {
     let mut cluster = start_cluster(Protocol::NEWEST, |config| config.acl.agent_token = None);
     assert_eq!(cluster.ask_as(ME, "web", register(checked("", "web"))), DONE);
     cluster.run(SECOND);
@@ -112,7 +112,7 @@ fn row_of_another_owner_is_removed_with_the_agents_token() {
 }
 
 #[test]
-fn refused_service_is_out_of_sync_until_the_token_for_files_is_given() {
+fn denied_service_is_out_of_sync_until_the_config_file_token_is_set() {
     let configure = |config: &mut Config| {
         config.acl.persists_tokens = true;
         config.local.definitions.services.push(service("", "web"));
@@ -136,13 +136,13 @@ fn refused_service_is_out_of_sync_until_the_token_for_files_is_given() {
 }
 
 #[test]
-fn unknown_agent_token_is_named_as_the_cause() {
+fn unknown_agent_token_is_reported_as_the_sync_failure() {
     let cluster = start_cluster(Protocol::NEWEST, |config| config.acl.agent_token = Some("mistyped".into()));
-    assert_eq!(failure(&cluster), "the servers refused to read the catalog: ACL not found");
+    assert_eq!(failure(&cluster), "the servers refused this agent's request to read the catalog: ACL not found");
 }
 
 #[test]
-fn agents_token_deletes_no_foreign_row_for_a_client_that_takes_its_id() {
+fn client_cannot_delete_a_foreign_row_by_reusing_its_id() {
     let mut cluster = start_cluster(Protocol::NEWEST, |config| config.acl.agent_token = Some("node".into()));
     let node = Node::clone(cluster.agent(1).store().node(NODE).unwrap());
     let foreign = Some(Service { id: "one".into(), name: "pay".into(), ..Service::default() });
@@ -159,7 +159,7 @@ fn agents_token_deletes_no_foreign_row_for_a_client_that_takes_its_id() {
 }
 
 #[test]
-fn deregistration_of_a_refused_change_follows_within_seconds() {
+fn deregistration_after_a_denied_update_syncs_within_seconds() {
     let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
     assert_eq!(cluster.ask_as(ME, "web", register(service("", "web"))), DONE);
     cluster.run(SECOND);

@@ -1,4 +1,4 @@
-//! Access control on leaders, followers and client agents.
+//! Tests access control on leaders, followers and client agents.
 
 use lictor_core::api::acl::{NewToken, Permission, Request as Acl};
 use lictor_core::api::agent::ServiceDefinition;
@@ -33,8 +33,8 @@ fn strict() -> Config {
     }
 }
 
-/// Starts three servers that deny by default, with changes to their ACL configuration.
-fn strict_world(seed: u64, change: impl Fn(&mut Config)) -> Cluster {
+/// Starts three servers whose default ACL policy is deny. `change` modifies their ACL configuration.
+fn strict_cluster(seed: u64, change: impl Fn(&mut Config)) -> Cluster {
     let mut acl = strict();
     change(&mut acl);
     let mut cluster = Cluster::servers_with(seed, 3, |config| config.acl = acl.clone());
@@ -42,9 +42,10 @@ fn strict_world(seed: u64, change: impl Fn(&mut Config)) -> Cluster {
     cluster
 }
 
-/// Starts the same servers and a client agent.
+/// Starts three servers and a client agent. The servers' default ACL policy is deny, and the client agent uses the ACL
+/// configuration `acl`.
 fn with_client(seed: u64, acl: Config) -> Cluster {
-    let mut cluster = strict_world(seed, |_| {});
+    let mut cluster = strict_cluster(seed, |_| {});
     let mut config = client(ME);
     config.acl = acl;
     cluster.start(config);
@@ -53,9 +54,9 @@ fn with_client(seed: u64, acl: Config) -> Cluster {
     cluster
 }
 
-/// A call right after the start either waits or fails with "no leader".
+/// A call made right after startup either waits or fails with "no leader".
 #[test]
-fn a_leader_is_known_once_its_tokens_and_its_node_are_there() {
+fn leader_is_reported_only_after_its_tokens_and_node_exist() {
     let mut cluster = Cluster::new(1);
     for config in initial_servers(3) {
         cluster.start(lictor_core::config::Config { acl: strict(), ..config });
@@ -86,7 +87,7 @@ fn a_leader_is_known_once_its_tokens_and_its_node_are_there() {
 
 /// The token does not exist yet when an agent first syncs its registrations.
 #[test]
-fn first_registrations_wait_for_the_token_and_no_longer() {
+fn first_registrations_are_synced_as_soon_as_the_token_exists() {
     let mut cluster = Cluster::new(1);
     let acl = Config { token: Some(ROOT.to_owned()), ..strict() };
     for config in initial_servers(3).into_iter().chain([client(ME)]) {
@@ -135,7 +136,7 @@ fn index(reply: &Reply) -> Index {
 const ALL: [Consistency; 3] = [Consistency::Default, Consistency::Consistent, Consistency::Stale];
 
 #[test]
-fn token_rules_hold_on_every_agent() {
+fn token_rules_are_enforced_on_every_agent() {
     let mut cluster = with_client(1, strict());
     set(&mut cluster, "app", r#"key "app/" { policy = "write" } key "pub/" { policy = "read" }"#);
     for key in ["app/a", "pub/a", "secret"] {
@@ -166,7 +167,7 @@ fn token_rules_hold_on_every_agent() {
 
 #[test]
 fn unreadable_key_looks_absent() {
-    let mut cluster = strict_world(2, |_| {});
+    let mut cluster = strict_cluster(2, |_| {});
     assert_eq!(cluster.ask_as(1, ROOT, put("secret", "1")), DONE);
     assert_eq!(cluster.ask_as(1, ROOT, put("other", "1")), DONE);
     let leader = cluster.leader().unwrap();
@@ -177,9 +178,9 @@ fn unreadable_key_looks_absent() {
 }
 
 #[test]
-fn only_the_called_agent_adds_its_token() {
-    // The servers' default token allows everything to clients that call a server directly.
-    let mut cluster = strict_world(3, |acl| acl.token = Some(ROOT.to_owned()));
+fn only_the_called_agent_adds_its_default_token() {
+    // The servers' default token grants all permissions to clients that call a server directly.
+    let mut cluster = strict_cluster(3, |acl| acl.token = Some(ROOT.to_owned()));
     let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
     for at in [leader, follower] {
         assert_eq!(cluster.put_at(at, "a", "1"), DONE);
@@ -206,7 +207,7 @@ fn only_the_called_agent_adds_its_token() {
 
 #[test]
 fn destroyed_token_fails_except_for_stale_reads() {
-    let mut cluster = strict_world(4, |_| {});
+    let mut cluster = strict_cluster(4, |_| {});
     set(&mut cluster, "app", r#"key "" { policy = "write" }"#);
     assert_eq!(cluster.ask_as(1, "app", put("a", "1")), DONE);
     cluster.run(SECOND);
@@ -239,7 +240,7 @@ fn block(cluster: &mut Cluster, at: u64, key: &'static str, wait: Duration) -> C
 
 #[test]
 fn blocking_query_is_authorized_again_when_woken() {
-    let mut cluster = strict_world(5, |_| {});
+    let mut cluster = strict_cluster(5, |_| {});
     let all = r#"key "" { policy = "write" }"#;
     for at in [cluster.leader().unwrap(), cluster.follower()] {
         set(&mut cluster, "app", all);
@@ -268,7 +269,7 @@ fn blocking_query_is_authorized_again_when_woken() {
 fn new_leader_authorizes_writes_with_current_tokens() {
     let mut lagged = 0;
     for seed in 10..16 {
-        let mut cluster = strict_world(seed, |_| {});
+        let mut cluster = strict_cluster(seed, |_| {});
         set(&mut cluster, "app", r#"key "" { policy = "write" }"#);
         cluster.run(SECOND);
         let before = cluster.leader().unwrap();
@@ -277,8 +278,8 @@ fn new_leader_authorizes_writes_with_current_tokens() {
         cluster.power_off(before);
         assert!(cluster.run_until(SECOND * 20, |cluster| cluster.leader().is_some()), "nobody leads");
         let leader = cluster.leader().unwrap();
-        let knows_better = cluster.agent(leader).store().token("app").is_none();
-        lagged += u32::from(!knows_better);
+        let has_applied_deletion = cluster.agent(leader).store().token("app").is_none();
+        lagged += u32::from(!has_applied_deletion);
         let dead = cluster.call_as(leader, "app", put("a", "1"));
         let alive = cluster.call_as(leader, ROOT, put("b", "1"));
         assert_eq!(cluster.wait_for_reply(dead), Err(Error::UnknownToken), "seed {seed}");
@@ -290,7 +291,7 @@ fn new_leader_authorizes_writes_with_current_tokens() {
 
 #[test]
 fn write_awaiting_authorization_survives_leader_loss() {
-    let mut cluster = strict_world(20, |_| {});
+    let mut cluster = strict_cluster(20, |_| {});
     cluster.run(SECOND);
     cluster.power_off(cluster.leader().unwrap());
     assert!(cluster.run_until(SECOND * 20, |cluster| cluster.leader().is_some()), "nobody leads");
@@ -347,7 +348,7 @@ fn op(verb: Verb, key: &'static str) -> Op {
 
 #[test]
 fn transaction_names_denied_operations() {
-    let mut cluster = strict_world(8, |_| {});
+    let mut cluster = strict_cluster(8, |_| {});
     set(&mut cluster, "app", r#"key "app/" { policy = "write" }"#);
     for key in ["app-x", "app/a", "secret"] {
         assert_eq!(cluster.ask_as(1, ROOT, put(key, "1")), DONE);
@@ -397,8 +398,8 @@ fn event_is_fired_once_if_allowed() {
         assert!(matches!(&reply, Ok(Response::Fired(event)) if event.name == "deploy"), "{reply:?}");
         fired += 1;
         cluster.run(SECOND * 5);
-        for hearer in [1, 2, 3, ME] {
-            assert_eq!(cluster.heard(hearer), vec!["deploy"; fired], "at {hearer}");
+        for recipient in [1, 2, 3, ME] {
+            assert_eq!(cluster.heard(recipient), vec!["deploy"; fired], "at {recipient}");
         }
     }
 }
@@ -408,7 +409,7 @@ fn event_is_not_fired_again_after_a_lost_reply() {
     let mut cluster = with_client(21, strict());
     set(&mut cluster, "app", r#"event "" { policy = "write" }"#);
     cluster.run(SECOND);
-    // The first write has told the client agent the current run of its server.
+    // From the first write, the client agent learns the ID of the server's current run.
     assert!(cluster.ask_as(ME, "app", fire("deploy")).is_ok());
     // Servers receive the client agent's calls, but their replies are lost.
     (1..=3).for_each(|n| cluster.cut(n, ME));
@@ -439,7 +440,7 @@ fn registered(cluster: &mut Cluster, name: &str) -> usize {
 }
 
 #[test]
-fn service_is_synced_with_its_token_or_the_agents() {
+fn service_is_synced_with_its_own_token_or_the_agent_token() {
     let acl = Config { agent_token: Some("agent".to_owned()), ..strict() };
     let mut cluster = with_client(22, acl);
     set(&mut cluster, "agent", r#"service "by-agent" { policy = "write" } service "" { policy = "read" }"#);
@@ -464,7 +465,7 @@ fn service_is_synced_with_its_token_or_the_agents() {
     assert!(refused.iter().any(names_rule) && refused.contains(&&Error::UnknownToken), "{refused:?}");
     assert!(refused.len() <= 10, "it is not tried all the time: {}", refused.len());
 
-    // Tokens of registrations survive a restart.
+    // The tokens of registrations survive a restart.
     set(&mut cluster, "app", r#"service "" { policy = "read" }"#);
     set(&mut cluster, "agent", r#"service "" { policy = "write" }"#);
     cluster.restart(ME);
@@ -502,8 +503,8 @@ fn executed(reply: Reply) -> Result<ExecutedQuery, Error> {
 }
 
 #[test]
-fn prepared_query_uses_its_token_or_the_callers() {
-    let mut cluster = strict_world(24, |_| {});
+fn prepared_query_uses_its_stored_token_or_the_caller_token() {
+    let mut cluster = strict_cluster(24, |_| {});
     set(&mut cluster, "see-web", r#"service "web" { policy = "read" }"#);
     set(&mut cluster, "ops", r#"query "q" { policy = "write" }"#);
     assert_eq!(cluster.ask_as(1, ROOT, register("web")), DONE);
@@ -541,8 +542,8 @@ fn prepared_query_uses_its_token_or_the_callers() {
 }
 
 #[test]
-fn ungoverned_requests_need_an_existing_token() {
-    let mut cluster = strict_world(25, |_| {});
+fn requests_without_acl_rules_still_need_an_existing_token() {
+    let mut cluster = strict_cluster(25, |_| {});
     set(&mut cluster, "none", "");
     set(&mut cluster, "operator", r#"operator = "read" exec = "read""#);
     for at in [cluster.leader().unwrap(), cluster.follower()] {

@@ -1,4 +1,4 @@
-//! Permissions follow from the rows that a request reads and writes.
+//! Tests that a request needs permissions for the rows that it actually reads and writes.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use super::guarded::{
 use crate::support::{ClusterExt as _, DONE, put};
 
 #[test]
-fn write_is_judged_against_entries_that_are_not_yet_applied() {
+fn write_is_authorized_against_entries_that_are_not_yet_applied() {
     let mut cluster = guarded(1, DownPolicy::ExtendCache);
     set_token(&mut cluster, "web", r#"service "web" { policy = "write" }"#);
     register(&mut cluster, "x", "other");
@@ -60,7 +60,7 @@ fn token_without_write_rules_adds_nothing_to_the_log() {
 }
 
 #[test]
-fn prepared_query_leaves_out_unreadable_nodes_before_its_limit() {
+fn prepared_query_filters_unreadable_nodes_before_applying_its_limit() {
     let mut cluster = guarded(3, DownPolicy::ExtendCache);
     set_token(&mut cluster, "some", &format!(r#"{READ_ALL} node "vault" {{ policy = "deny" }}"#));
     for node in ["open", "vault1", "vault2", "vault3"] {
@@ -125,7 +125,7 @@ fn service_token_does_not_mark_a_node_with_an_agents_id_as_a_member() {
     let stored = txn::Request { ops: vec![txn::Op::Catalog(set)], read: Default::default() };
     cluster.ask_as(1, ROOT, stored).unwrap();
     assert_eq!(cluster.ask_as(1, ROOT, catalog::Request::Register(registration.clone())), DONE);
-    // An agent marks its own node when it forwards a registration that has its ID.
+    // An agent marks its own node as a member when it forwards a registration that has the agent's ID.
     let serf = Deregistration { node: "external".to_owned(), check_id: "serfHealth".to_owned(), ..Default::default() };
     assert_eq!(cluster.ask_as(1, ROOT, catalog::Request::Deregister(serf)), DONE);
     assert_eq!(cluster.ask_as(CLIENT, "web", catalog::Request::Register(registration)), DONE);

@@ -1,5 +1,5 @@
-//! Scheduled snapshots through leader changes, restarts and failing disks. The tests drive each server's [`Schedule`] as the agent
-//! process does, with a list of names for its directory.
+//! Tests scheduled snapshots across leader changes, restarts and disk failures. The tests drive each server's
+//! [`Schedule`] as the agent process does. A list of file names stands in for the backup directory.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::support::{SECOND, three_servers};
 const INTERVAL: Duration = Duration::from_secs(60);
 const RETAIN: usize = 2;
 
-/// Files that belong to the operator, or to a datacenter that shares the directory.
+/// Files that belong to the operator, or to another datacenter that shares the backup directory.
 const FOREIGN: [&str; 2] = ["backup.snap", "lictor-dc1-east-1000000000000.snap"];
 
 struct Servers {
@@ -23,7 +23,7 @@ struct Servers {
     directories: BTreeMap<u64, Vec<String>>,
     time_of_day: Duration,
     is_full: bool,
-    /// The times of the saved snapshots, and of the failed attempts.
+    /// The times at which snapshots were saved.
     saved: Vec<Duration>,
     failed: Vec<Duration>,
 }
@@ -102,7 +102,7 @@ impl Servers {
         }
     }
 
-    /// Returns the failures that a server knows from gossip.
+    /// Returns the backup failures that `host` has learned from gossip.
     fn failures_at(&mut self, host: u64) -> Vec<String> {
         self.members(host).iter().filter_map(|member| Report::parse(member.tags.get(TAG)?)?.failure).collect()
     }
@@ -129,7 +129,7 @@ fn backups_keep_their_schedule_through_restarts_and_leader_changes() {
 }
 
 #[test]
-fn failed_backup_is_retried_and_shown_until_one_succeeds() {
+fn failed_backup_is_retried_and_reported_until_one_succeeds() {
     let mut servers = Servers::start(1);
     servers.run(150);
     servers.is_full = true;
@@ -150,7 +150,7 @@ fn clock_that_is_set_back_neither_stops_backups_nor_deletes_the_newest() {
     servers.saved.clear();
     servers.run(150);
     assert_eq!(gaps(&servers.saved), [60, 60]);
-    // The files from the future neither displace the new ones nor are deleted.
+    // Files with future timestamps are not deleted, and do not cause new files to be deleted.
     let directory = &servers.directories[&servers.cluster.leader().unwrap()];
     assert_eq!(directory.len(), FOREIGN.len() + 2 * RETAIN, "{directory:?}");
 }

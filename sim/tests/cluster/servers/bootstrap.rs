@@ -1,4 +1,4 @@
-//! Bootstrap: servers that find each other form one cluster, and never two.
+//! Tests bootstrapping: servers that discover each other must form exactly one cluster.
 
 use lictor_core::api::agent;
 use lictor_core::io::{Input, ServerEvent};
@@ -9,17 +9,18 @@ use lictor_sim::cluster::{address, client, expecting_server, peer_id};
 
 use crate::support::{ClusterExt as _, DONE, SECOND, put, three_servers};
 
-/// The file that holds a server's promise to be an initial member of a cluster.
+/// The file that holds a server's pledge. A pledge is a promise to be an initial member of a cluster.
 const PLEDGE: &str = "agent/founding";
 
-/// Returns how often a cluster was bootstrapped.
+/// Returns the number of times that a cluster was bootstrapped.
 fn bootstraps(cluster: &Cluster) -> usize {
     cluster.server_events().filter(|(_, event)| matches!(event, ServerEvent::Bootstrapped { .. })).count()
 }
 
-/// A virtual machine was cloned. The copy has the log, so it finds the other servers by itself.
+/// Simulates a cloned virtual machine. The clone has a copy of the raft log, so it finds the other servers without
+/// help.
 #[test]
-fn copy_of_a_server_does_not_take_its_place() {
+fn clone_of_a_server_does_not_replace_the_original() {
     for seed in 0..4 {
         let mut cluster = three_servers(seed);
         let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
@@ -42,7 +43,7 @@ fn copy_of_a_server_does_not_take_its_place() {
 }
 
 #[test]
-fn copy_of_a_client_agent_leaves_no_node_in_the_catalog() {
+fn clone_of_a_client_agent_leaves_no_node_in_the_catalog() {
     for seed in 0..8 {
         let mut cluster = three_servers(seed);
         cluster.start(client(4));
@@ -61,7 +62,7 @@ fn copy_of_a_client_agent_leaves_no_node_in_the_catalog() {
 }
 
 #[test]
-fn copy_with_the_same_name_leaves_the_original_node_alone() {
+fn clone_with_the_same_name_does_not_change_the_original_node() {
     for seed in 0..8 {
         let mut cluster = three_servers(seed);
         cluster.start(client(4));
@@ -95,14 +96,14 @@ fn candidate_gets_the_vote_of_a_server_that_does_not_know_it() {
     let mut cluster = three_servers(1);
     let (leader, behind) = (cluster.leader().unwrap(), cluster.follower());
     let third = (1..=3).find(|n| ![leader, behind].contains(n)).unwrap();
-    // The server stays a member, but never learns about the new server.
+    // The server `behind` stays a member, but never learns about the new server.
     cluster.cut(leader, behind);
     cluster.start(expecting_server(4, 3));
     cluster.join(4, leader);
     cluster.wait_for("the new server votes", SECOND * 60, |cluster| cluster.members().0.len() == 4);
     cluster.run(SECOND);
     cluster.power_off(behind);
-    // Only the new server gets this entry, so it will refuse its vote to all others.
+    // Only the new server receives this entry, so it will refuse to vote for any other server.
     cluster.power_off(third);
     cluster.call(leader, put("a", "1"));
     cluster.run(SECOND / 10);
@@ -114,7 +115,7 @@ fn candidate_gets_the_vote_of_a_server_that_does_not_know_it() {
 }
 
 #[test]
-fn three_servers_bootstrap_once_all_have_met() {
+fn three_servers_bootstrap_once_all_have_joined() {
     let mut cluster = Cluster::new(1);
     (1..=3).for_each(|n| cluster.start(expecting_server(n, 3)));
     cluster.join(2, 1);
@@ -155,7 +156,7 @@ fn lossy_network_only_delays_bootstrap() {
     }
 }
 
-/// Two groups see each other only through server 3, which each group needs to reach the expected count.
+/// Two groups see each other only through server 3. Each group needs server 3 to reach the expected server count.
 #[test]
 fn partial_views_never_bootstrap_two_clusters() {
     for seed in 0..8 {
@@ -199,12 +200,12 @@ fn mismatched_expectations_prevent_bootstrap() {
     assert_eq!(bootstraps(&cluster), 0);
 }
 
-/// The bootstrapper crashes, and may or may not have bootstrapped the cluster.
+/// The bootstrapper crashes, and the other servers cannot know whether it bootstrapped the cluster before the crash.
 #[test]
 fn pledge_lasts_until_its_bootstrapper_is_forced_out() {
     let mut cluster = Cluster::new(1);
     (1..=3).for_each(|n| cluster.start(expecting_server(n, 3)));
-    // Server 2 receives the proposal, but its answer is lost.
+    // Server 2 receives the proposal, but its reply is lost.
     cluster.cut(2, 1);
     cluster.join(2, 3);
     cluster.join(1, 3);
@@ -244,7 +245,7 @@ fn restarted_bootstrapper_starts_over() {
 #[test]
 fn existing_cluster_prevents_bootstrap() {
     let mut cluster = three_servers(1);
-    // Server 4 has the lowest ID of the new ones, and does not see the cluster at first.
+    // Server 4 has the lowest ID of the new servers, and cannot reach the existing cluster at first.
     (4..=6).for_each(|n| cluster.start(expecting_server(n, 3)));
     cluster.partition(&[4, 5], &[1, 2, 3]);
     cluster.join(6, 1);

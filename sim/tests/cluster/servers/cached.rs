@@ -1,4 +1,4 @@
-//! Cached reads: cache entries, outages, limits and tokens.
+//! Tests cached reads: cache entries, outages, limits and tokens.
 
 use lictor_core::api::cached::{Freshness, Request as Cached};
 use lictor_core::api::catalog::{self, Check, Node, Registration, Service};
@@ -21,7 +21,8 @@ fn is_hit(reply: &Reply) -> bool {
     matches!(reply, Ok(Response::Cached(answer)) if answer.age.is_some())
 }
 
-/// Returns a cluster with one instance of `db`, the query `q` for it, and the token `t` that may read it.
+/// Returns a cluster with one instance of the service `db`. The cluster also has a prepared query `q` for that service,
+/// and a token `t` that may read the service.
 fn with_db(seed: u64, when_down: DownPolicy) -> Cluster {
     let mut cluster = guarded(seed, when_down);
     set_token(&mut cluster, "t", READ_ALL);
@@ -31,7 +32,7 @@ fn with_db(seed: u64, when_down: DownPolicy) -> Cluster {
 }
 
 #[test]
-fn copy_follows_the_catalog_and_wakes_blocked_reads() {
+fn cache_entry_tracks_the_catalog_and_wakes_blocked_reads() {
     let mut cluster = with_db(1, DownPolicy::ExtendCache);
     let first = cluster.ask_as(CLIENT, "t", health("db"));
     let (nodes, index) = nodes_in(&first);
@@ -48,7 +49,7 @@ fn copy_follows_the_catalog_and_wakes_blocked_reads() {
 }
 
 #[test]
-fn copies_answer_during_an_outage_also_after_a_long_pause() {
+fn cache_answers_during_an_outage_even_after_a_long_idle_period() {
     for pause in [SECOND, SECOND * 700] {
         let mut cluster = with_db(2, DownPolicy::ExtendCache);
         for request in [health("db"), Cached::new(execute(0))] {
@@ -70,7 +71,7 @@ fn copies_answer_during_an_outage_also_after_a_long_pause() {
 }
 
 #[test]
-fn copy_follows_its_token() {
+fn cache_entry_reflects_changes_to_its_token() {
     let mut cluster = with_db(3, DownPolicy::ExtendCache);
     let leader = cluster.leader().unwrap();
     for (at, delay) in [(leader, Duration::ZERO), (CLIENT, TTL)] {
@@ -90,7 +91,7 @@ fn copy_follows_its_token() {
 }
 
 #[test]
-fn copy_of_a_query_follows_its_stored_token() {
+fn cached_query_fails_after_its_stored_token_is_deleted() {
     let mut cluster = guarded(4, DownPolicy::ExtendCache);
     set_token(&mut cluster, "stored", READ_ALL);
     register(&mut cluster, "x", "db");
@@ -106,7 +107,7 @@ fn copy_of_a_query_follows_its_stored_token() {
 }
 
 #[test]
-fn down_policy_decides_whether_a_copy_is_served() {
+fn down_policy_decides_whether_a_cache_entry_is_served() {
     for (when_down, is_served) in [(DownPolicy::Deny, false), (DownPolicy::Allow, true)] {
         let mut cluster = with_db(5, when_down);
         cluster.ask_as(CLIENT, "t", health("db")).unwrap();
@@ -119,7 +120,7 @@ fn down_policy_decides_whether_a_copy_is_served() {
 }
 
 #[test]
-fn large_copies_are_kept_and_evicted_by_their_total_size() {
+fn large_cache_entries_are_evicted_by_total_size() {
     let mut cluster = guarded(6, DownPolicy::ExtendCache);
     let leader = cluster.leader().unwrap();
     for number in 0..4 {

@@ -1,4 +1,4 @@
-//! Client agents, which forward calls to servers.
+//! Tests client agents, which forward calls to servers.
 
 use lictor_core::api::{Call, Consistency, Error, ReadOptions, Response, agent, kv, snapshot, status};
 use lictor_core::id::{Index, Round, Term};
@@ -56,7 +56,7 @@ fn calls_are_forwarded_to_servers() {
 }
 
 #[test]
-fn snapshot_request_is_refused_naming_a_server() {
+fn snapshot_request_is_rejected_with_a_server_address() {
     let mut cluster = with_client(1);
     let read = ReadOptions::default();
     let refused = cluster.ask(ME, snapshot::Request::Save { read });
@@ -130,7 +130,7 @@ fn writes_resume_soon_after_leader_loss() {
 }
 
 #[test]
-fn loss_of_any_server_is_survived() {
+fn client_agent_survives_the_loss_of_any_server() {
     for lost in 1..=3 {
         let mut cluster = with_client(lost);
         assert_eq!(cluster.put_at(ME, "a", "1"), DONE);
@@ -197,7 +197,7 @@ fn blocking_query_stays_with_its_server() {
 
 /// The servers still reach each other, so the leader does not change.
 #[test]
-fn leader_out_of_reach_is_asked_through_others() {
+fn unreachable_leader_is_called_through_other_servers() {
     for seed in 0..4 {
         let mut cluster = with_client(seed);
         let leader = cluster.leader().unwrap();
@@ -225,9 +225,10 @@ fn leader_out_of_reach_is_asked_through_others() {
     }
 }
 
-/// An agent that shuts down reports that a forwarded write may have been applied, and that a read can be retried.
+/// During shutdown, an agent returns different errors for forwarded writes and reads. A write may have been applied,
+/// while a read can be retried.
 #[test]
-fn stopping_agent_tells_what_may_have_happened() {
+fn shutdown_error_distinguishes_forwarded_writes_from_reads() {
     let mut cluster = three_servers(3);
     let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
     assert_eq!(cluster.put_at(follower, "a", "1"), DONE);
@@ -247,7 +248,7 @@ fn stopping_agent_tells_what_may_have_happened() {
 
 /// A server whose agent thread is stuck keeps answering from its last published view.
 #[test]
-fn old_view_of_a_leader_names_it_no_more() {
+fn stale_view_stops_reporting_itself_as_leader() {
     let cluster = three_servers(4);
     let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
     let soon = cluster.now() + SECOND / 100;
@@ -262,9 +263,10 @@ fn old_view_of_a_leader_names_it_no_more() {
     assert!(contact(follower, soon + SECOND * 10).starts_with("10."), "{}", contact(follower, soon + SECOND * 10));
 }
 
-/// The log lists the server at its old address until it has committed the move, which its slow disk delays.
+/// The log lists the server at its old address until the address change is committed. In this test, a slow disk delays
+/// that commit.
 #[test]
-fn only_server_that_has_just_moved_is_reachable() {
+fn single_server_is_reachable_right_after_an_address_change() {
     let mut cluster = Cluster::servers(1);
     cluster.delay_disk(1, SECOND);
     let moved = cluster.move_host(1);
@@ -277,7 +279,7 @@ fn only_server_that_has_just_moved_is_reachable() {
 }
 
 #[test]
-fn servers_that_all_move_elect_a_leader_once_they_have_joined() {
+fn servers_that_all_change_address_elect_a_leader_after_rejoining() {
     let mut cluster = three_servers(1);
     assert_eq!(cluster.put_at(1, "a", "1"), DONE);
     (1..=3).for_each(|host| cluster.power_off(host));

@@ -1,4 +1,5 @@
-//! A leader that cannot commit fails writes with the cause, serves reads, and is not reported as healthy.
+//! Tests a leader that cannot commit. The leader must fail writes with an error that names the cause, and keep serving
+//! reads. It must also be reported as unhealthy.
 
 use lictor_core::api::operator::{Health, Problem, Request, Writes};
 use lictor_core::api::{Consistency, Error, Reply, Response};
@@ -11,7 +12,7 @@ use crate::support::{ClusterExt as _, DONE, SECOND, get, put, three_servers, val
 
 const CLIENT: u64 = 4;
 
-/// Starts three servers and a client agent, and writes the key `k`. Returns the leader and the followers too.
+/// Starts three servers and a client agent, and writes the key `k`. Returns the cluster, the leader and the followers.
 fn start_cluster(seed: u64) -> (Cluster, u64, [u64; 2]) {
     let mut cluster = three_servers(seed);
     cluster.start(client(CLIENT));
@@ -29,7 +30,8 @@ fn health(cluster: &mut Cluster) -> Health {
     }
 }
 
-/// Writes large values until one fails, which uses up the space that the servers have reserved. Each write must end soon.
+/// Writes large values until a write fails, to use up the disk space that the servers have reserved. Panics if a write
+/// hangs.
 fn write_until_failure(cluster: &mut Cluster) -> Reply {
     let large: &'static str = "x".repeat(400_000).leak();
     for _ in 0..500 {

@@ -1,4 +1,4 @@
-//! Remote execution in a cluster. The tests play the child processes.
+//! Tests remote execution in a cluster. The tests stand in for the child processes.
 
 use bytes::Bytes;
 use lictor_core::api::event::Event as UserEvent;
@@ -24,7 +24,7 @@ fn runner(n: u64) -> Config {
     Config { exec: Exec { enabled: true, ..Exec::default() }, ..client(n) }
 }
 
-/// Starts three servers without remote execution, and a client agent with it.
+/// Starts three servers and a client agent. Remote execution is enabled only on the client agent.
 fn with_runner(seed: u64) -> Cluster {
     let mut cluster = three_servers(seed);
     cluster.start(runner(ME));
@@ -37,7 +37,7 @@ fn line() -> CommandSpec {
     CommandSpec::Command("uptime".to_owned())
 }
 
-/// Does what the coordinator does before it fires the event: creates a session and writes the job under it.
+/// Creates a session and writes the job under that session. The coordinator does the same before it fires the event.
 fn prepare(cluster: &mut Cluster, at: u64, wait: Duration) -> JobPath {
     let ttl = Ttl { text: "15s".to_owned(), nanos: 15_000_000_000 };
     let wanted =
@@ -57,7 +57,7 @@ fn fire(cluster: &mut Cluster, at: u64, place: &JobPath, node: &str) {
     assert!(matches!(cluster.ask(at, event::Request::Fire(event)), Ok(Response::Fired(_))));
 }
 
-/// Runs a job until the agent asks to start its command.
+/// Submits a job and runs the cluster until the agent asks its driver to start the command.
 fn started(cluster: &mut Cluster, wait: Duration) -> JobPath {
     let place = prepare(cluster, 1, wait);
     fire(cluster, 1, &place, "");
@@ -79,7 +79,7 @@ fn exit(cluster: &mut Cluster, code: i32) {
     child(cluster, Event::Ended(Ended::Exited { code: Some(code) }));
 }
 
-/// Returns the keys of a job without its prefix, and their values.
+/// Returns the keys and values of a job, with the job's prefix stripped from the keys.
 fn found(cluster: &mut Cluster, place: &JobPath) -> Vec<(String, Bytes)> {
     let prefix = Bytes::from(place.root());
     let at = cluster.leader().expect("there is a leader");
@@ -100,7 +100,7 @@ fn names(found: &[(String, Bytes)]) -> Vec<&str> {
     found.iter().map(|(key, _)| key.as_str()).collect()
 }
 
-fn is_over(cluster: &Cluster) -> bool {
+fn jobs_finished(cluster: &Cluster) -> bool {
     cluster.agent(ME).exec().is_empty()
 }
 
@@ -121,12 +121,12 @@ fn job_runs_where_enabled_and_reports_all_output() {
     let written: Vec<u8> = (0..10_000_u32).map(|n| (n % 251) as u8).collect();
     child(&mut cluster, Event::Wrote(written.clone().into()));
     exit(&mut cluster, 3);
-    assert!(cluster.run_until(SECOND * 5, is_over));
+    assert!(cluster.run_until(SECOND * 5, jobs_finished));
     let all = found(&mut cluster, &place);
     assert_eq!(names(&all), ["job", "n9/ack", "n9/exit", "n9/out/00000", "n9/out/00001", "n9/out/00002"]);
     assert_eq!((&all[2].1[..], all[3].1.len()), (&b"3"[..], CHUNK_BYTES));
-    let told: Vec<u8> = all[3..].iter().flat_map(|(_, value)| value.to_vec()).collect();
-    assert_eq!(told, written);
+    let reported: Vec<u8> = all[3..].iter().flat_map(|(_, value)| value.to_vec()).collect();
+    assert_eq!(reported, written);
     cluster.run(SECOND * 2);
     assert_eq!(cluster.agent(ME).open_calls(), (0, 0), "nothing is asked any more");
     let refused = cluster.exec_events().into_iter().filter(|(_, event)| **event == JobEvent::Disabled);
@@ -161,9 +161,9 @@ fn job_runs_once_despite_restart_and_repeated_event() {
     assert_eq!(cluster.child_actions(), []);
     fire(&mut cluster, OTHER, &place, "n9");
     cluster.run(SECOND * 5);
-    assert_eq!((cluster.child_actions(), is_over(&cluster)), (&[][..], true));
+    assert_eq!((cluster.child_actions(), jobs_finished(&cluster)), (&[][..], true));
     assert_eq!(cluster.exec_events().last(), Some(&(ME, &JobEvent::Known { place: place.clone() })));
-    // A different session makes it a different job.
+    // A job with a different session is a different job.
     let other = prepare(&mut cluster, 1, SECOND * 2);
     fire(&mut cluster, OTHER, &other, "n9");
     assert!(cluster.run_until(SECOND * 5, |cluster| !cluster.child_actions().is_empty()));
@@ -185,7 +185,7 @@ fn destroyed_session_terminates_the_command() {
     child(&mut cluster, Event::Wrote("too late".into()));
     exit(&mut cluster, 0);
     cluster.run(SECOND * 2);
-    assert!(is_over(&cluster) && found(&mut cluster, &place).is_empty(), "nothing is written any more");
+    assert!(jobs_finished(&cluster) && found(&mut cluster, &place).is_empty(), "nothing is written any more");
     assert_eq!(cluster.exec_events().last(), Some(&(ME, &JobEvent::Lost { place, why: Loss::SessionEnded })));
     assert_eq!(cluster.agent(ME).open_calls(), (0, 0));
 }
@@ -198,7 +198,7 @@ fn expired_session_terminates_the_command() {
     assert!(cluster.run_until(SECOND * 40, |cluster| signalled(cluster, Signal::Terminate)));
     exit(&mut cluster, 0);
     cluster.run(SECOND);
-    assert!(is_over(&cluster) && found(&mut cluster, &place).is_empty());
+    assert!(jobs_finished(&cluster) && found(&mut cluster, &place).is_empty());
 }
 
 #[test]
@@ -216,17 +216,17 @@ fn output_survives_leader_loss_in_order() {
                 cluster.power_off(leader);
             }
         }
-        let piece = vec![n; 3000];
-        written.extend_from_slice(&piece);
-        child(&mut cluster, Event::Wrote(piece.into()));
+        let chunk = vec![n; 3000];
+        written.extend_from_slice(&chunk);
+        child(&mut cluster, Event::Wrote(chunk.into()));
         cluster.run(Duration::from_millis(300));
     }
     exit(&mut cluster, 0);
-    assert!(cluster.run_until(SECOND * 20, is_over), "{:?}", cluster.exec_events());
+    assert!(cluster.run_until(SECOND * 20, jobs_finished), "{:?}", cluster.exec_events());
     let all = found(&mut cluster, &place);
-    let told: Vec<u8> =
+    let reported: Vec<u8> =
         all.iter().filter(|(key, _)| key.contains("/out/")).flat_map(|(_, value)| value.to_vec()).collect();
-    assert_eq!(told, written);
+    assert_eq!(reported, written);
     assert_eq!(all.iter().find(|(key, _)| key == "n9/exit").map(|(_, value)| &value[..]), Some(&b"0"[..]));
 }
 
@@ -246,7 +246,7 @@ fn leaving_agent_terminates_its_commands() {
 
 /// The runtime sends `StepDown` to an agent before it shuts the agent down.
 #[test]
-fn stopping_agent_terminates_its_commands_and_says_so() {
+fn stopping_agent_terminates_its_commands_and_reports_their_exit() {
     let mut cluster = with_runner(8);
     let place = started(&mut cluster, SECOND * 3600);
     cluster.call(ME, agent::Request::StepDown);

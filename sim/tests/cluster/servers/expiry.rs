@@ -1,4 +1,4 @@
-//! Expiring keys together with locks, key history and restores.
+//! Tests how expiring keys interact with locks, key history and restores.
 
 use lictor_core::api::history::{self, Answer, Page, Scope, Settings, Version};
 use lictor_core::api::kv::{ExpiringPut, PutMode, Request};
@@ -16,7 +16,8 @@ use crate::support::{ClusterExt as _, DONE, SECOND, put};
 const KEY: &str = "a/k";
 const TTL: Duration = Duration::from_secs(20);
 
-/// The time after which a calm cluster has deleted a key with [`TTL`]: the 5 % margin, and the time for a commit.
+/// The time limit for deleting a key with a TTL of [`TTL`], in a cluster without faults. The limit includes the 5%
+/// margin and the time for a commit.
 const LATEST: Duration = Duration::from_millis(21_500);
 
 fn write(cluster: &mut Cluster, value: &'static str, mode: PutMode) -> Reply {
@@ -35,7 +36,8 @@ fn has_ttl(cluster: &Cluster) -> bool {
     cluster.leading_agent().store().expiring_keys().next().is_some()
 }
 
-/// Runs until the key is gone, and asserts that this happens between `earliest` and `latest` after `start`.
+/// Runs until the key is deleted. Asserts that the time from `start` to the deletion is between `earliest` and
+/// `latest`.
 #[track_caller]
 fn assert_expires(cluster: &mut Cluster, start: Instant, earliest: Duration, latest: Duration) {
     assert!(cluster.run_until(latest, |cluster| !has_key(cluster)), "the key has not expired");
@@ -89,7 +91,7 @@ fn with_history(seed: u64) -> Cluster {
 }
 
 #[test]
-fn a_locked_key_expires_without_a_lock_delay_and_its_former_holder_cannot_delete_the_next_one() {
+fn locked_key_expires_without_a_lock_delay_and_old_session_cannot_delete_its_successor() {
     let mut cluster = guarded(1, DownPolicy::ExtendCache);
     let [first, second] = [(); 2].map(|()| create_session(&mut cluster, "delete"));
     let start = cluster.now();
@@ -106,7 +108,7 @@ fn a_locked_key_expires_without_a_lock_delay_and_its_former_holder_cannot_delete
 }
 
 #[test]
-fn the_end_of_a_session_keeps_the_ttl_of_a_released_key_but_not_that_of_a_deleted_key() {
+fn ending_a_session_keeps_the_ttl_of_a_released_key_but_not_of_a_deleted_key() {
     let mut cluster = guarded(2, DownPolicy::ExtendCache);
     let [releasing, deleting] = ["release", "delete"].map(|behavior| create_session(&mut cluster, behavior));
     let start = cluster.now();
@@ -123,7 +125,7 @@ fn the_end_of_a_session_keeps_the_ttl_of_a_released_key_but_not_that_of_a_delete
 }
 
 #[test]
-fn history_records_an_expiry_without_a_writer_and_a_rollback_brings_the_key_back() {
+fn history_records_expiry_without_a_writer_and_rollback_restores_the_key() {
     let mut cluster = with_history(3);
     let start = cluster.now();
     assert_eq!(write(&mut cluster, "1", PutMode::Set), DONE);
@@ -153,16 +155,16 @@ fn a_rollback_clears_a_ttl_only_if_it_writes_the_key() {
 }
 
 #[test]
-fn a_restored_key_gets_the_time_that_it_had_left_whatever_the_clock_of_the_cluster_shows() {
+fn restored_key_keeps_its_remaining_ttl_regardless_of_the_cluster_clock() {
     let mut cluster = guarded(5, DownPolicy::ExtendCache);
     let start = cluster.now();
     assert_eq!(write(&mut cluster, "1", PutMode::Set), DONE);
-    // The snapshot has the leader's reading of the clock from 10 seconds after the write.
+    // The snapshot contains the clock reading that the leader recorded 10 seconds after the write.
     cluster.run(SECOND * 12);
     let steps = save(&mut cluster);
     assert_expires(&mut cluster, start, TTL, LATEST);
 
-    // The first target has a clock that is past the key's deadline, and the second has a clock that never ran.
+    // The first cluster's clock is past the key's deadline, and the second cluster's clock has never run.
     for mut cluster in [cluster, guarded(6, DownPolicy::ExtendCache)] {
         let (start, id) = (cluster.now(), conditional_id(cluster.leading_agent().store().visible_index(), 1));
         assert_eq!(restore(&mut cluster, id, &steps), DONE);

@@ -1,4 +1,4 @@
-//! Filters and `max_stale`: when a filtered query wakes, and which server answers.
+//! Tests filters and `max_stale`: when a filtered query wakes, and which server answers a query.
 
 use lictor_core::api::filter::Criteria;
 use lictor_core::api::{Consistency, ReadOptions, Request, Response, cached, catalog, health, refined};
@@ -8,7 +8,7 @@ use lictor_sim::Cluster;
 use super::guarded::{CLIENT, READ_ALL, ROOT, blocking, guarded, health_of, instance, nodes_in, register, set_token};
 use crate::support::SECOND;
 
-/// Returns a read of the instances of `db` whose node's name begins with `x`.
+/// Returns a request for the instances of `db` whose node name starts with `x`.
 fn filtered(read: ReadOptions) -> Request {
     let mut criteria = Criteria::default();
     criteria.expression = r#"Node.Node matches "^x""#.to_owned();
@@ -19,7 +19,7 @@ fn passing(read: ReadOptions) -> Request {
     health::Request::Service { name: "db".into(), tag: None, passing: true, filter: Default::default(), read }.into()
 }
 
-/// Registers an instance of `db` that both [`filtered`] and [`passing`] hide.
+/// Registers an instance of `db` that both [`filtered`] and [`passing`] exclude.
 fn register_hidden(cluster: &mut Cluster, node: &str) {
     let catalog::Request::Register(mut registration) = instance(node, "db", "db") else { unreachable!() };
     registration.checks[0].status = "critical".to_owned();
@@ -48,7 +48,7 @@ fn query_wakes_only_when_its_filtered_result_changes() {
     }
     cluster.run(SECOND);
     register_hidden(&mut cluster, "y2");
-    // The cache's own query times out meanwhile, and returns a newer index.
+    // The cache's background query times out during this wait, and returns a newer index.
     cluster.run(SECOND * 45);
     assert_eq!(calls.iter().position(|call| cluster.has_reply(*call)), None);
 
@@ -60,7 +60,7 @@ fn query_wakes_only_when_its_filtered_result_changes() {
 }
 
 #[test]
-fn lagging_server_does_not_take_an_equal_result_for_the_clients() {
+fn lagging_server_does_not_mistake_its_older_result_for_the_clients() {
     let mut cluster = guarded(2, DownPolicy::ExtendCache);
     register(&mut cluster, "x1", "db");
     let leader = cluster.run_until_leader();
@@ -81,7 +81,7 @@ fn lagging_server_does_not_take_an_equal_result_for_the_clients() {
 }
 
 #[test]
-fn lagging_server_wakes_cached_queries_and_those_of_restricted_tokens() {
+fn lagging_server_wakes_cached_queries_and_queries_with_restricted_tokens() {
     let unfiltered: fn(ReadOptions) -> Request = |read| health_of("db", read).into();
     let mut cluster = guarded(4, DownPolicy::ExtendCache);
     set_token(&mut cluster, "t", READ_ALL);
@@ -111,7 +111,7 @@ fn lagging_server_wakes_cached_queries_and_those_of_restricted_tokens() {
 }
 
 #[test]
-fn cached_query_with_a_newer_index_than_the_copy_follows_hidden_changes() {
+fn cached_query_ahead_of_its_cache_entry_is_not_woken_by_hidden_changes() {
     let mut cluster = guarded(5, DownPolicy::ExtendCache);
     register(&mut cluster, "x1", "db");
     let leader = cluster.run_until_leader();
@@ -120,7 +120,7 @@ fn cached_query_with_a_newer_index_than_the_copy_follows_hidden_changes() {
     register_hidden(&mut cluster, "y1");
     let (_, index) = nodes_in(&cluster.ask_as(leader, ROOT, passing(ReadOptions::default())));
 
-    // The copy catches up with the client, so the next hidden change does not wake the query.
+    // The cache entry catches up with the client's index, so the next hidden change does not wake the query.
     let call = cluster.call_as(leader, ROOT, cached::Request::new(passing(blocking(index))));
     cluster.run(SECOND * 3);
     register_hidden(&mut cluster, "y2");
@@ -131,7 +131,7 @@ fn cached_query_with_a_newer_index_than_the_copy_follows_hidden_changes() {
 }
 
 #[test]
-fn answer_that_is_too_stale_comes_from_the_leader() {
+fn leader_answers_when_the_follower_is_too_stale() {
     let mut cluster = guarded(3, DownPolicy::ExtendCache);
     register(&mut cluster, "x1", "db");
     let follower = cluster.run_until_leader() % 3 + 1;

@@ -1,4 +1,4 @@
-//! A server accepts log entries again after its full disk has free space.
+//! Tests that a server accepts log entries again once its full disk has free space.
 
 use lictor_core::api::Error;
 use lictor_core::io::Notice;
@@ -9,10 +9,10 @@ use crate::support::{ClusterExt as _, SECOND};
 
 const SEGMENT_BYTES: usize = 64 << 10;
 
-/// The size of a value that leaves about 5 KiB of a segment free.
+/// The size of a large value. Such a value fills a log segment except for about 5 KiB.
 const LARGE_BYTES: usize = SEGMENT_BYTES - (5 << 10);
 
-/// The size of a value that does not fit into the same segment as a value of `LARGE_BYTES`.
+/// The size of a medium value. Such a value does not fit into the same log segment as a value of `LARGE_BYTES`.
 const MEDIUM_BYTES: usize = 10 << 10;
 
 fn servers_with_small_segments(count: u32) -> Cluster {
@@ -27,8 +27,8 @@ fn servers_with_small_segments(count: u32) -> Cluster {
     })
 }
 
-/// Fills the disk of `host`, and writes an entry that starts a new segment and almost fills it. The server then needs
-/// space in the next segment, which it may reserve only after that write is durable.
+/// Fills the disk of `host`, and then writes a large entry. The entry starts a new segment and almost fills it. The
+/// server then needs space in the next segment, but may reserve that space only after the write is durable.
 fn run_out_of_space_in_new_segment(cluster: &mut Cluster, host: u64) {
     cluster.put("first", &"a".repeat(MEDIUM_BYTES)).unwrap();
     cluster.run(SECOND);

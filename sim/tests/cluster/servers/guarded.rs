@@ -1,4 +1,5 @@
-//! A cluster under default deny, configured as by the `acl` object, and helpers for the tests that use it.
+//! A test cluster whose default ACL policy is deny, and helpers for the tests that use it. The cluster uses the
+//! settings of the `acl` configuration object.
 
 use lictor_core::acl::Enforced;
 use lictor_core::api::acl::{NewToken, Request as Acl};
@@ -13,13 +14,13 @@ use lictor_sim::cluster::client;
 
 use crate::support::SECOND;
 
-/// The client agent.
+/// The host of the client agent.
 pub(super) const CLIENT: u64 = 9;
 pub(super) const ROOT: &str = "root";
 pub(super) const TTL: Duration = Duration::from_secs(2);
 pub(super) const READ_ALL: &str = r#"service "" { policy = "read" } node "" { policy = "read" }"#;
 
-/// Returns three servers and a client agent.
+/// Starts three servers and a client agent whose default ACL policy is deny.
 pub(super) fn guarded(seed: u64, when_down: DownPolicy) -> Cluster {
     let acl = config::Acl {
         datacenter: Some("dc1".to_owned()),
@@ -40,7 +41,7 @@ pub(super) fn guarded(seed: u64, when_down: DownPolicy) -> Cluster {
     cluster
 }
 
-/// Creates a token or replaces its rules, and waits until all servers have it.
+/// Creates a token or replaces its rules, and waits for the change to reach all servers.
 pub(super) fn set_token(cluster: &mut Cluster, id: &str, rules: &str) {
     let token =
         NewToken { id: id.to_owned(), kind: "client".to_owned(), rules: rules.to_owned(), ..NewToken::default() };
@@ -74,7 +75,7 @@ pub(super) fn health_of(name: &str, read: ReadOptions) -> health::Request {
     health::Request::Service { name: name.to_owned(), tag: None, passing: false, filter: Filter::default(), read }
 }
 
-/// Creates the prepared query `q` for a service, with a stored token unless that is empty.
+/// Creates the prepared query `q` for a service. If `token` is not empty, it is stored in the query.
 pub(super) fn create_query(cluster: &mut Cluster, service: &str, token: &str) {
     let service = prepared::Service { service: service.to_owned(), ..prepared::Service::default() };
     let query = Query { name: "q".to_owned(), token: token.to_owned(), service, ..Query::default() };
@@ -87,7 +88,7 @@ pub(super) fn execute(limit: usize) -> prepared::Request {
     prepared::Request::Execute { name, limit, near: None, agent, client: None, read }
 }
 
-/// Returns the sorted nodes of the instances in a reply, and its index.
+/// Returns the sorted node names of the instances in a reply, and the reply's index.
 pub(super) fn nodes_in(reply: &Reply) -> (Vec<String>, Index) {
     let (instances, meta) = match reply {
         Ok(Response::HealthOf(read)) => (&read.value, read.meta),

@@ -1,4 +1,5 @@
-//! Key history in a whole cluster: stamps, permissions, pruning by the leader, restarts and restores.
+//! Tests key history in a cluster: the recorded time and writer, permissions, pruning by the leader, restarts and
+//! restores.
 
 use lictor_core::api::history::{Answer, Page, Problem, Request, Scope, Settings, Version};
 use lictor_core::api::snapshot::{self, conditional_id};
@@ -14,7 +15,7 @@ use crate::support::{ClusterExt as _, DONE, SECOND, put};
 const APP: &str = "app";
 const APP_RULES: &str = r#"key "a/" { policy = "write" } key "a/hidden" { policy = "deny" }"#;
 
-/// Returns a guarded cluster with the token [`APP`], without history.
+/// Returns a cluster that has the token [`APP`]. The default ACL policy is deny, and key history is disabled.
 fn cluster(seed: u64) -> Cluster {
     let mut cluster = guarded(seed, DownPolicy::ExtendCache);
     set_token(&mut cluster, APP, APP_RULES);
@@ -42,7 +43,7 @@ fn answer(reply: Reply) -> Answer {
     }
 }
 
-/// Lists the versions under `a/` through the client agent, one for each page.
+/// Lists the versions under `a/` through the client agent, one version per page.
 fn versions(cluster: &mut Cluster, token: &str) -> Vec<Version> {
     let (mut all, mut after) = (Vec::new(), None);
     loop {
@@ -69,7 +70,7 @@ fn is_not_covered(reply: &Reply) -> bool {
 }
 
 #[test]
-fn a_write_right_behind_the_enabling_entry_has_its_time_and_writer() {
+fn write_right_after_enabling_history_records_its_time_and_writer() {
     let mut cluster = cluster(1);
     assert!(cluster.ask_as(CLIENT, APP, enable(Settings::default())).unwrap_err().is_permission_denied());
     let leader = cluster.run_until_leader();
@@ -101,7 +102,7 @@ fn a_rollback_needs_write_access_to_exactly_the_keys_that_it_changes() {
     let applied = Answer::Rollback { is_applied: true, written: vec!["a/k".into()], deleted: Vec::new() };
     assert_eq!(answer(cluster.ask_as(CLIENT, APP, rollback(after_hidden))), applied);
 
-    // This write is in the log, but not yet applied, when the leader authorizes the rollback.
+    // When the leader authorizes the rollback, this write is in the log but has not been applied yet.
     let (leader, last) = (cluster.run_until_leader(), write(&mut cluster, APP, "a/k", "worse"));
     let racing = cluster.call_as(leader, ROOT, put("a/hidden", "2"));
     let refused = answer(cluster.ask_as(leader, APP, rollback(after_hidden)));
@@ -152,7 +153,7 @@ fn history_survives_a_restart_of_all_servers_and_the_next_leader_prunes_it() {
 }
 
 #[test]
-fn a_restore_brings_back_history_and_the_next_write_has_its_stamp() {
+fn restore_includes_history_and_the_next_write_records_its_writer() {
     let mut cluster = cluster(5);
     assert_eq!(cluster.ask_as(CLIENT, ROOT, enable(Settings::default())), DONE);
     let saved = write(&mut cluster, APP, "a/k", "saved");

@@ -1,4 +1,4 @@
-//! Limits on the rate and the size of requests, and transactions that need protocol 10.
+//! Tests limits on the rate and size of requests, and transactions that need protocol version 10.
 
 use lictor_core::api::agent::{self, Reloadable, ServiceDefinition};
 use lictor_core::api::rate_limit::{Rate, RateLimits};
@@ -15,7 +15,7 @@ use lictor_sim::cluster::{client, expecting_server};
 use super::guarded::{CLIENT, ROOT, guarded};
 use crate::support::{ClusterExt as _, DONE, SECOND, get, put, three_servers};
 
-/// Reloads agents with other rate limits.
+/// Applies `change` to the rate limits of the agents on `hosts`, and reloads these agents.
 fn set_rates(cluster: &mut Cluster, hosts: &[u64], change: impl Fn(&mut RateLimits)) {
     for host in hosts {
         let mut settings = Reloadable::of(cluster.agent(*host).view().config());
@@ -34,7 +34,7 @@ fn exceeded(reply: &Reply) -> Option<Busy> {
 }
 
 #[test]
-fn client_agent_sends_a_burst_and_then_keeps_to_its_rate() {
+fn client_agent_allows_a_burst_and_then_enforces_its_rate() {
     let mut cluster = guarded(1, DownPolicy::ExtendCache);
     set_rates(&mut cluster, &[CLIENT], |rates| rates.client = Some(Rate::new(0.5, 3)));
     let accepted =
@@ -78,7 +78,7 @@ fn agents_keep_working_while_every_request_is_rejected() {
     cluster.run(SECOND * 8);
     assert_ne!(cluster.run_until_leader(), leader);
 
-    // The client agent's copy of the token has expired, so this also needs a server to resolve the token.
+    // The token has expired from the client agent's cache, so this call also needs a server to resolve the token.
     let web = ServiceDefinition { name: "web".to_owned(), ..ServiceDefinition::default() };
     cluster.ask_as(CLIENT, ROOT, agent::Request::RegisterService(Box::new(web))).unwrap();
     cluster.wait_for("the service is in the catalog", SECOND * 5, |cluster| {
@@ -90,7 +90,7 @@ fn agents_keep_working_while_every_request_is_rejected() {
 }
 
 #[test]
-fn older_client_agent_gets_an_error_that_it_retries() {
+fn older_client_agent_gets_a_retryable_error() {
     let mut cluster = three_servers(4);
     cluster.start(Config { protocol: Protocol::V9, ..client(CLIENT) });
     cluster.join(CLIENT, 1);
@@ -113,7 +113,7 @@ fn get_or_empty_enters_the_log_only_after_the_upgrade() {
         cluster.run(SECOND * 5);
     }
     assert!(matches!(cluster.ask(1, mixed()), Err(Error::NotYet { .. })));
-    // The number of operations is no matter of the protocol, so the older server applies the entry.
+    // The operation limit does not depend on the protocol version, so the older server applies the entry.
     assert!(
         matches!(cluster.ask(1, request(vec![op(Verb::Set); 128])), Ok(Response::Txn(done)) if done.results.len() == 128)
     );

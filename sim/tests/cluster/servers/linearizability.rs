@@ -1,5 +1,5 @@
-//! Reads and writes on three servers under random faults. The cluster's checkers verify that the calls are linearizable. After the
-//! faults end, every call must get a reply.
+//! Tests reads and writes on three servers under random faults. The cluster's checkers verify that the calls are
+//! linearizable. After the faults end, every call must get a reply.
 
 use bytes::Bytes;
 use lictor_core::api::{Consistency, ReadOptions, kv};
@@ -18,7 +18,7 @@ fn ms(n: u64) -> Duration {
     Duration::from_millis(n)
 }
 
-/// Starts three servers whose disks take a few milliseconds.
+/// Starts three servers with a disk latency of a few milliseconds.
 fn small_servers(seed: u64) -> Cluster {
     let mut cluster = Cluster::new(seed);
     cluster.set_latency(ms(1)..ms(10));
@@ -48,12 +48,13 @@ fn faulty_servers(seed: u64) -> Cluster {
     cluster
 }
 
-/// Does one random thing: mostly a call, sometimes a fault. A write stores the number of the step, which makes its value unique.
+/// Performs one random action: usually a call, sometimes a fault. Each write stores the step number, so that its value
+/// is unique.
 fn take_step(cluster: &mut Cluster, step: u32) {
     let rng = cluster.rng();
     let (n, other) = (1 + rng.below(SERVERS), 1 + rng.below(SERVERS));
     let (key, kind) = (KEYS[usize::try_from(rng.below(2)).unwrap()], rng.below(200));
-    // A busy agent takes its inputs in batches.
+    // Stalling an agent makes it process its inputs in batches.
     let busy = rng.duration(Duration::ZERO, ms(40));
     cluster.stall(other, busy);
     match kind {
@@ -76,7 +77,7 @@ fn take_step(cluster: &mut Cluster, step: u32) {
 
 #[test]
 fn operations_are_linearizable_under_faults() {
-    // Several threads keep this test from outlasting all others.
+    // The seeds run on several threads so that this test does not take longer than all others.
     std::thread::scope(|scope| {
         for first in [0, 15, 30, 45] {
             scope.spawn(move || run_seeds(first..first + 15));
@@ -108,13 +109,13 @@ fn run_seeds(seeds: std::ops::Range<u64>) {
     }
 }
 
-/// A new leader needs disk space for its first entry before it can answer anything.
+/// A new leader needs disk space for its first log entry before it can answer any call.
 #[test]
 fn new_leader_serves_reads_with_full_disks() {
     let mut cluster = small_servers(1);
     cluster.run(SECOND * 5);
     cluster.disks().full = true;
-    // Larger writes are refused while there is still room for smaller ones.
+    // Large writes are rejected while there is still space for smaller ones.
     for size in [200 << 10, 10 << 10, 500, 1] {
         let is_refused = |cluster: &mut Cluster| {
             let call = cluster.call(cluster.leader().unwrap(), put("a", vec![0; size].into()));

@@ -1,4 +1,4 @@
-//! Servers and client agents in one datacenter, and the calls of their clients.
+//! Tests of servers and client agents in one datacenter, and of the calls that clients make to them.
 
 mod acl;
 mod acl_effects;

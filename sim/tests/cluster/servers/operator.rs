@@ -1,4 +1,4 @@
-//! Operator requests, on a single server and in a cluster.
+//! Tests operator requests, on a single server and in a cluster.
 
 use lictor_core::api::operator::{Autopilot, Health, Peer, Request};
 use lictor_core::api::snapshot::Step;
@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use crate::support::{ClusterExt as _, DONE, SECOND, put};
 
-/// Makes a server take snapshots often and send them in many chunks.
+/// Configures a server to take snapshots often and to send them in many small chunks.
 fn small_snapshots(config: Config) -> Config {
     let snapshots = Snapshots { entries: 40, trailing_entries: 10, piece_bytes: 100, ..Snapshots::default() };
     Config { snapshots, ..config }
@@ -63,7 +63,7 @@ fn remove(text: &str) -> Request {
 }
 
 #[test]
-fn lone_server_refuses_impossible_requests() {
+fn single_server_rejects_impossible_requests() {
     let mut cluster = start_cluster(1);
     let one = peer_id(1);
     let nobody = peer_id(9).0.to_string();
@@ -87,7 +87,7 @@ fn lone_server_refuses_impossible_requests() {
 #[test]
 fn added_server_is_promoted_and_can_be_removed() {
     let mut cluster = start_cluster(1);
-    // More entries than the log keeps, so that the new server needs a snapshot.
+    // Write more entries than the log retains, so that the new server needs a snapshot.
     (0..100).for_each(|n| write(&mut cluster, &n.to_string()));
     cluster.start(small_snapshots(server(2)));
     assert_eq!(cluster.ask(1, Request::AddPeer { id: peer_id(2), address: address(2) }), DONE);
@@ -97,7 +97,7 @@ fn added_server_is_promoted_and_can_be_removed() {
     cluster.run(SECOND * 12);
     assert_eq!(cluster.members(), (vec![1, 2], vec![]), "it was stable for long enough");
     assert_eq!(health(&mut cluster, 2).failure_tolerance, 0);
-    // The other server is asked to remove the leader by its address.
+    // Send the request through the other server. The request identifies the leader by its address.
     assert_eq!(cluster.ask(2, Request::RemovePeer(Peer::Address(address(1).to_string()))), DONE);
     cluster.run(SECOND * 5);
     assert_eq!((cluster.leader().unwrap(), cluster.members()), (2, (vec![2], vec![])));
@@ -105,7 +105,7 @@ fn added_server_is_promoted_and_can_be_removed() {
 }
 
 #[test]
-fn silent_server_is_not_promoted() {
+fn unresponsive_server_is_not_promoted() {
     let mut cluster = start_cluster(1);
     configure(&mut cluster, |settings| settings.server_stabilization_time = Duration::ZERO);
     write(&mut cluster, "a");
@@ -136,7 +136,7 @@ fn extreme_autopilot_settings_do_no_harm() {
 
 /// The processes are suspended (SIGSTOP) while their clocks keep running.
 #[test]
-fn suspended_leader_removes_nobody() {
+fn suspended_leader_removes_no_servers() {
     let mut cluster = start_cluster(1);
     configure(&mut cluster, |settings| settings.server_stabilization_time = SECOND * 1000);
     cluster.start(small_snapshots(server(2)));
@@ -145,7 +145,7 @@ fn suspended_leader_removes_nobody() {
     (1..=2).for_each(|n| cluster.pause(n, SECOND * 100));
     cluster.run(SECOND * 105);
     assert_eq!(cluster.members(), (vec![1], vec![2]));
-    // A server that is really gone is removed.
+    // A server that is really unreachable is removed.
     cluster.isolate(2);
     cluster.run(SECOND * 32);
     assert_eq!(cluster.members(), (vec![1], vec![]));
@@ -171,7 +171,7 @@ fn dead_voter_is_removed_once_replaced() {
 }
 
 #[test]
-fn peer_with_a_taken_address_is_refused() {
+fn peer_with_an_address_in_use_is_rejected() {
     let mut cluster = start_cluster(3);
     let leader = cluster.leader().unwrap();
     let others: Vec<u64> = (1..=3).filter(|n| *n != leader).collect();
@@ -201,9 +201,9 @@ fn leadership_is_transferred_to_the_target() {
 }
 
 /// Writes until the leader has used up the preallocated space on its full disk.
-fn use_up_the_room(cluster: &mut Cluster) {
+fn exhaust_disk_space(cluster: &mut Cluster) {
     let leader = cluster.leader().unwrap();
-    // Larger writes are refused while there is still room for smaller ones.
+    // Large writes are rejected while there is still space for smaller ones.
     for size in [200 << 10, 10 << 10, 500, 1] {
         let is_refused = |cluster: &mut Cluster| {
             let value = vec![1; size].into();
@@ -215,13 +215,13 @@ fn use_up_the_room(cluster: &mut Cluster) {
 }
 
 #[test]
-fn a_leader_with_a_full_disk_hands_over_to_a_server_with_room() {
+fn leader_with_a_full_disk_transfers_leadership_to_a_server_with_space() {
     let mut cluster = start_cluster(3);
     let (first, second) = (cluster.leader().unwrap(), cluster.follower());
     let third = (1..=3).find(|n| ![first, second].contains(n)).unwrap();
     cluster.fill_disk(first, true);
     cluster.fill_disk(second, true);
-    use_up_the_room(&mut cluster);
+    exhaust_disk_space(&mut cluster);
     cluster.wait_for("the server with room leads", SECOND * 10, |cluster| cluster.leader() == Some(third));
     let from =
         cluster.server_events().filter(|(_, event)| matches!(event, ServerEvent::HandsOver { .. })).map(|(n, _)| n);
@@ -231,9 +231,10 @@ fn a_leader_with_a_full_disk_hands_over_to_a_server_with_room() {
     write(&mut cluster, "a");
 }
 
-/// The leader's disk is slow but never hangs, and the followers' disks are fast enough to hide that from clients.
+/// The leader's disk is slow but never hangs. The followers' disks are fast enough that clients do not notice the slow
+/// disk.
 #[test]
-fn a_leader_whose_disk_cannot_keep_up_hands_over() {
+fn leader_with_a_slow_disk_transfers_leadership() {
     let mut cluster = start_cluster(3);
     let leader = cluster.leader().unwrap();
     cluster.delay_disk(leader, Duration::from_millis(200));
@@ -249,11 +250,11 @@ fn a_leader_whose_disk_cannot_keep_up_hands_over() {
 }
 
 #[test]
-fn a_leader_stays_if_all_disks_are_full() {
+fn leader_keeps_leadership_if_all_disks_are_full() {
     let mut cluster = start_cluster(3);
     let leader = cluster.leader();
     (1..=3).for_each(|n| cluster.fill_disk(n, true));
-    use_up_the_room(&mut cluster);
+    exhaust_disk_space(&mut cluster);
     cluster.run(SECOND * 20);
     assert_eq!(cluster.leader(), leader);
     let health = health(&mut cluster, leader.unwrap());
@@ -261,7 +262,7 @@ fn a_leader_stays_if_all_disks_are_full() {
 }
 
 #[test]
-fn a_leader_that_stops_hands_over_and_no_write_fails() {
+fn stopping_leader_transfers_leadership_without_failing_writes() {
     let mut cluster = start_cluster(3);
     let (leader, asked) = (cluster.leader().unwrap(), cluster.follower());
     let mut writes = Vec::new();

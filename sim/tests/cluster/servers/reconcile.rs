@@ -1,4 +1,4 @@
-//! Reconciliation: raft's members and the catalog follow the gossip pool.
+//! Tests reconciliation, in which the leader updates the raft membership and the catalog to match the gossip pool.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ fn nodes(servers: &[u64], clients: &[u64]) -> BTreeMap<String, (String, bool)> {
 }
 
 #[test]
-fn late_server_is_promoted_and_left_server_removed() {
+fn late_server_is_promoted_and_departed_server_is_removed() {
     let mut cluster = three_servers(1);
     cluster.start(expecting_server(4, 3));
     cluster.start(client(9));
@@ -39,7 +39,7 @@ fn late_server_is_promoted_and_left_server_removed() {
 }
 
 #[test]
-fn failed_agent_is_critical_until_it_is_back() {
+fn failed_agent_is_critical_until_it_recovers() {
     let mut cluster = three_servers(1);
     cluster.start(client(9));
     cluster.join(9, 1);
@@ -60,7 +60,7 @@ fn failed_agent_is_critical_until_it_is_back() {
 }
 
 #[test]
-fn second_bootstrap_server_stays_outside() {
+fn second_bootstrap_server_is_not_added() {
     let mut cluster = Cluster::new(1);
     for n in [1, 2] {
         let mut config = expecting_server(n, 0);
@@ -78,16 +78,16 @@ fn second_bootstrap_server_stays_outside() {
     assert_eq!(cluster.server_events().filter(|told| *told == (1, &second)).count(), 1);
 }
 
-/// A server with a wiped disk has a new ID at the old address.
+/// A server with a wiped disk restarts with a new ID at its old address.
 #[test]
-fn wiped_server_replaces_its_former_self() {
+fn wiped_server_replaces_its_old_id() {
     let mut cluster = three_servers(1);
     let wiped = cluster.follower();
     cluster.wipe(wiped);
     cluster.run(SECOND * 3);
-    let mut anew = expecting_server(wiped, 3);
-    anew.id = peer_id(7);
-    cluster.start(anew);
+    let mut replacement = expecting_server(wiped, 3);
+    replacement.id = peer_id(7);
+    cluster.start(replacement);
     cluster.join(wiped, cluster.leader().unwrap());
     let mut want: Vec<u64> = (1..=3).filter(|n| *n != wiped).collect();
     want.push(7);
@@ -95,23 +95,25 @@ fn wiped_server_replaces_its_former_self() {
     assert_eq!(cluster.catalog().len(), 3);
 }
 
-/// The server also has a new name. It is added as soon as the old server has failed, long before the next full reconciliation.
+/// The wiped server has a new name as well as a new ID. The leader adds the new server as soon as the old server has
+/// failed, long before the next full reconciliation.
 #[test]
 fn renamed_server_takes_over_its_address() {
     let mut cluster = three_servers(1);
     let wiped = cluster.follower();
     cluster.wipe(wiped);
-    let mut anew = expecting_server(wiped, 3);
-    (anew.id, anew.name) = (peer_id(7), "n7".to_owned());
-    cluster.start(anew);
+    let mut replacement = expecting_server(wiped, 3);
+    (replacement.id, replacement.name) = (peer_id(7), "n7".to_owned());
+    cluster.start(replacement);
     cluster.join(wiped, cluster.leader().unwrap());
     let mut want: Vec<u64> = (1..=3).filter(|n| *n != wiped).collect();
     want.push(7);
     assert!(cluster.run_until(SECOND * 40, |cluster| cluster.leader().is_some() && cluster.members().0 == want));
 }
 
-/// A pruned server rejoins with the status leaving, because the leader remembers the prune intent. Gossip reports no event
-/// when the server refutes the intent. The leader must still add the server long before the next full reconciliation.
+/// A pruned server rejoins with the status "leaving", because the leader remembers the gossip message that pruned it.
+/// Gossip reports no event when the server refutes that message. The leader must still add the server long before the
+/// next full reconciliation.
 #[test]
 fn pruned_server_is_added_again_after_a_restart() {
     let mut rejoined_as_leaving = 0;
@@ -137,9 +139,9 @@ fn pruned_server_is_added_again_after_a_restart() {
     assert!(rejoined_as_leaving > 0, "the server never rejoined with the status leaving");
 }
 
-/// After any sequence of joins and failures, the catalog matches the pool and the log stops growing.
+/// After any sequence of joins and failures, the catalog matches the gossip pool and the log stops growing.
 #[test]
-fn catalog_converges_and_is_then_silent() {
+fn catalog_converges_and_then_stops_changing() {
     for seed in 0..4 {
         let mut rng = Rng::seeded(seed);
         let mut cluster = three_servers(seed);
@@ -179,9 +181,10 @@ fn catalog_converges_and_is_then_silent() {
     }
 }
 
-/// Names are case-insensitive in the catalog but not in the pool, which remembers left and failed members.
+/// Names are case-insensitive in the catalog, but case-sensitive in the gossip pool. The pool also remembers members
+/// that have left or failed.
 #[test]
-fn left_node_does_not_affect_one_named_alike() {
+fn departed_node_does_not_affect_one_whose_name_differs_in_case() {
     for leaves in [true, false] {
         let mut cluster = three_servers(1);
         cluster.start(Config { name: "Web".into(), ..client(8) });
@@ -208,16 +211,17 @@ fn left_node_does_not_affect_one_named_alike() {
     }
 }
 
-/// Returns an agent's first registration of its node, which has no serf check yet.
+/// Returns the first registration that an agent sends for its node. The node has no serf check yet.
 fn first_registration(n: u64) -> catalog::Request {
     let (name, address) = (format!("n{n}"), format!("10.0.0.{n}"));
     let node = Node { name, id: peer_id(n).0.to_string(), address, ..Node::default() };
     catalog::Request::Register(Box::new(Registration { node, service: None, checks: Vec::new() }))
 }
 
-/// All hosts lose power right after an agent's first registration, and the agent's disk is lost. No agent remembers it as a member.
+/// All hosts lose power right after an agent's first registration, and the agent's disk is lost. No other agent
+/// remembers this agent as a gossip member.
 #[test]
-fn node_of_an_agent_that_nobody_remembers_is_removed() {
+fn node_of_an_agent_unknown_to_gossip_is_removed() {
     let mut cluster = three_servers(1);
     cluster.start(client(9));
     cluster.join(9, 1);
@@ -243,9 +247,9 @@ fn node_of_an_agent_that_nobody_remembers_is_removed() {
     );
 }
 
-/// A registration may reach the leader after its agent has left, and bring the node back.
+/// An agent's registration may reach the leader after the agent has left, and could then recreate the node.
 #[test]
-fn late_registration_does_not_revive_a_left_node() {
+fn late_registration_does_not_revive_a_departed_node() {
     let mut cluster = three_servers(1);
     cluster.start(client(9));
     cluster.join(9, 1);
@@ -259,9 +263,9 @@ fn late_registration_does_not_revive_a_left_node() {
     assert!(cluster.run_until(SECOND * 10, |cluster| !cluster.catalog().contains_key("n9")), "{:?}", cluster.catalog());
 }
 
-/// An agent that leaves while there is no leader drops the changes that it could not sync.
+/// If an agent leaves while there is no leader, it drops the changes that it could not sync.
 #[test]
-fn left_agent_does_not_sync_unsent_changes() {
+fn departed_agent_does_not_sync_unsent_changes() {
     let mut cluster = three_servers(1);
     cluster.start(client(9));
     cluster.join(9, 1);

@@ -1,4 +1,4 @@
-//! Settings that a reload changes in the core.
+//! Tests the engine settings that a configuration reload changes.
 
 use std::collections::BTreeMap;
 

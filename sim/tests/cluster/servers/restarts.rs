@@ -1,4 +1,4 @@
-//! A server that has restarted does not fail the writes of idle client agents.
+//! Tests that the next write of an idle client agent succeeds after a server restart.
 
 use lictor_core::api::Consistency;
 use lictor_core::config::DownPolicy;
@@ -18,7 +18,7 @@ fn first_write_after_a_restart_of_the_leader_succeeds() {
         cluster.restart(leader);
         cluster.run(SECOND * 3);
         if seed % 2 == 0 {
-            // A read does not show that the term has changed.
+            // The reply to a read does not tell the client agent that the term has changed.
             cluster.ask_as(CLIENT, ROOT, get("k", Consistency::Default)).unwrap();
         }
         assert_eq!(cluster.ask_as(CLIENT, ROOT, put("k", "2")), DONE, "seed {seed}");
@@ -26,7 +26,7 @@ fn first_write_after_a_restart_of_the_leader_succeeds() {
 }
 
 #[test]
-fn write_waits_for_the_successor_of_a_leader_that_died_unnoticed() {
+fn write_waits_for_a_new_leader_after_an_undetected_leader_crash() {
     let mut cluster = guarded(1, DownPolicy::ExtendCache);
     assert_eq!(cluster.ask_as(CLIENT, ROOT, put("k", "1")), DONE);
     cluster.run(SECOND);
@@ -35,13 +35,13 @@ fn write_waits_for_the_successor_of_a_leader_that_died_unnoticed() {
 }
 
 #[test]
-fn follower_holds_writes_once_its_connection_to_the_leader_has_ended() {
+fn follower_holds_writes_after_its_connection_to_the_leader_closes() {
     for seed in 0..4 {
         let mut cluster = three_servers(seed);
         let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
         assert_eq!(cluster.put_at(follower, "k", "1"), DONE);
         cluster.power_off(leader);
-        // The leader's last messages arrive before the end of its connection.
+        // The leader's last messages arrive before its connection closes.
         cluster.run(SECOND / 100);
         cluster.input(follower, Input::Disconnected { to: address(leader), unsent: Vec::new() });
         assert_eq!(cluster.put_at(follower, "k", "2"), DONE, "seed {seed}");

@@ -1,4 +1,5 @@
-//! A restore is applied once, invalidates sessions with their lock delays, and makes agents sync the catalog again.
+//! Tests the effects of a restore. A restore is applied only once. It invalidates sessions, starts their lock delays,
+//! and makes agents sync the catalog again.
 
 use lictor_core::api::snapshot::{Request, Step, conditional_id};
 use lictor_core::api::{Error, ReadOptions, Reply, Response, agent, kv, session};
@@ -20,7 +21,7 @@ pub(super) fn save(cluster: &mut Cluster) -> Vec<Step> {
     steps
 }
 
-/// Returns the generation as the HTTP API and the command read it.
+/// Returns the store's restore generation. Reads the generation in the same way as the HTTP API and the CLI do.
 fn generation(cluster: &mut Cluster) -> Index {
     let request = session::Request::Info { id: Uuid::nil().to_string(), read: ReadOptions::default() };
     let Ok(Response::Sessions(read)) = cluster.ask(CLIENT, request) else { panic!("no index") };
@@ -41,7 +42,7 @@ fn restore_now(cluster: &mut Cluster, steps: &[Step]) -> Uuid {
 }
 
 #[test]
-fn restore_that_another_has_overtaken_has_no_effect() {
+fn superseded_restore_has_no_effect() {
     let mut cluster = guarded(1, DownPolicy::ExtendCache);
     let steps = save(&mut cluster);
     let abandoned = conditional_id(generation(&mut cluster), 2);
@@ -56,7 +57,7 @@ fn restore_that_another_has_overtaken_has_no_effect() {
 }
 
 #[test]
-fn locks_that_a_restore_removes_get_their_lock_delay() {
+fn locks_removed_by_a_restore_get_their_lock_delay() {
     let mut cluster = guarded(2, DownPolicy::ExtendCache);
     let steps = save(&mut cluster);
     let lock = |cluster: &mut Cluster| {
@@ -68,7 +69,7 @@ fn locks_that_a_restore_removes_get_their_lock_delay() {
         cluster.ask_as(1, ROOT, kv::Request::Put { key: "job".into(), value: "".into(), flags: 0, mode })
     };
     assert_eq!(lock(&mut cluster), DONE);
-    // The second restore does not lift the delay that the first has started.
+    // The second restore does not cancel the lock delay that the first restore started.
     for _ in 0..2 {
         restore_now(&mut cluster, &steps);
         cluster.run(SECOND * 10);

@@ -1,4 +1,4 @@
-//! A change to a token affects the calls that are already blocked.
+//! Tests that a change to a token affects calls that are already blocked.
 
 use lictor_core::api::acl::{Permission, Request as Acl};
 use lictor_core::api::event::{self, Event};

@@ -1,4 +1,4 @@
-//! Sessions, their TTLs and lock delays across leader changes.
+//! Tests sessions, their TTLs and lock delays, including across leader changes.
 
 use bytes::Bytes;
 use lictor_core::api::catalog::{Check, Node, Registration};
@@ -40,7 +40,7 @@ fn acquire(cluster: &mut Cluster, at: u64, key: &'static str, id: SessionId) -> 
     cluster.ask(at, kv::Request::Put { key: Bytes::from_static(key.as_bytes()), value: Bytes::new(), flags: 0, mode })
 }
 
-/// Crashes the leader and returns the next one.
+/// Crashes the leader and returns the new leader.
 fn depose(cluster: &mut Cluster) -> u64 {
     let before = cluster.leader().unwrap();
     cluster.power_off(before);
@@ -49,7 +49,7 @@ fn depose(cluster: &mut Cluster) -> u64 {
 }
 
 #[test]
-fn session_belongs_to_the_agent_that_is_asked() {
+fn session_belongs_to_the_node_of_the_called_agent() {
     let mut cluster = three_servers(1);
     cluster.start(client(4));
     cluster.join(4, 1);
@@ -64,7 +64,7 @@ fn session_belongs_to_the_agent_that_is_asked() {
 }
 
 #[test]
-fn invalid_session_is_refused_with_its_error() {
+fn invalid_session_is_rejected_with_a_specific_error() {
     let mut cluster = three_servers(2);
     let mut refused = |wanted| cluster.ask(2, Request::Create(wanted)).unwrap_err().to_string();
     let ttl = |nanos| Ttl { text: "x".to_owned(), nanos };
@@ -121,12 +121,12 @@ fn new_leader_restarts_session_timers() {
 }
 
 #[test]
-fn deposed_leader_renews_nothing() {
+fn deposed_leader_does_not_renew_sessions() {
     let mut cluster = three_servers(5);
     let id = begin(&mut cluster, 1, wanted(Duration::ZERO));
     let deposed = cluster.leader().unwrap();
     cluster.isolate(deposed);
-    // This is longer than the leader lease. The old leader may take longer to step down.
+    // One second is longer than the leader lease. The old leader may take longer to step down.
     cluster.run(SECOND);
     let call = cluster.call(deposed, Request::Renew { id: id.to_string() });
     assert!(!cluster.run_until(SECOND * 5, |cluster| cluster.has_reply(call)), "it promised what it does not know");

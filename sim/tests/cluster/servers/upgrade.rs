@@ -1,4 +1,5 @@
-//! Agents of two releases in one cluster. An agent of the earlier release is simulated by limiting its protocol version.
+//! Tests agents of two releases in one cluster. An agent of the earlier release is simulated by limiting its protocol
+//! version.
 
 use bytes::Bytes;
 use lictor_core::api::catalog::Meta;
@@ -21,12 +22,12 @@ fn earlier(mut config: Config) -> Config {
     config
 }
 
-/// Starts the agent of a host with the new build.
+/// Starts the agent on host `n` with the new release.
 fn upgrade(cluster: &mut Cluster, n: u64) {
     cluster.start(expecting_server(n, 3));
 }
 
-fn in_force(cluster: &Cluster) -> Vec<Protocol> {
+fn active_versions(cluster: &Cluster) -> Vec<Protocol> {
     cluster.agents().map(|(_, agent)| agent.store().protocol()).collect()
 }
 
@@ -38,21 +39,21 @@ fn by_rack() -> Request {
 }
 
 #[test]
-fn last_server_puts_the_new_version_in_force() {
+fn upgrading_the_last_server_activates_the_new_version() {
     let mut cluster = Cluster::servers_with(1, 3, |config| config.protocol = Protocol::V7);
     for n in [1, 2] {
         upgrade(&mut cluster, n);
         cluster.run(SECOND * 5);
         assert_eq!(cluster.put_at(n, "k", "v"), DONE);
-        assert_eq!(in_force(&cluster), [Protocol::V7; 3]);
+        assert_eq!(active_versions(&cluster), [Protocol::V7; 3]);
     }
     let behind = vec!["n3 supports only protocol version 7".to_owned()];
     assert_eq!(cluster.ask(1, by_rack()), Err(Error::NotYet { behind }));
     upgrade(&mut cluster, 3);
     assert!(
-        cluster.run_until(SECOND * 5, |cluster| in_force(cluster) == [Protocol::NEWEST; 3]),
+        cluster.run_until(SECOND * 5, |cluster| active_versions(cluster) == [Protocol::NEWEST; 3]),
         "{:?}",
-        in_force(&cluster)
+        active_versions(&cluster)
     );
     let Ok(Response::QueryCreated(id)) = cluster.ask(2, by_rack()) else { panic!("it is not created") };
     let read = Request::Get { id: id.to_string(), read: ReadOptions::default() };
@@ -61,23 +62,23 @@ fn last_server_puts_the_new_version_in_force() {
 }
 
 #[test]
-fn missing_server_holds_the_others_back_until_it_is_removed() {
+fn missing_server_blocks_the_upgrade_until_it_is_removed() {
     let mut cluster = Cluster::servers_with(2, 3, |config| config.protocol = Protocol::V7);
     cluster.power_off(3);
     for n in [1, 2] {
         upgrade(&mut cluster, n);
         cluster.run(SECOND * 5);
     }
-    assert_eq!(in_force(&cluster), [Protocol::V7; 2]);
+    assert_eq!(active_versions(&cluster), [Protocol::V7; 2]);
     let remove =
         lictor_core::api::operator::Request::RemovePeer(lictor_core::api::operator::Peer::Id(peer_id(3).0.to_string()));
     assert_eq!(cluster.ask(1, remove), DONE);
     assert!(
-        cluster.run_until(SECOND * 5, |cluster| in_force(cluster) == [Protocol::NEWEST; 2]),
+        cluster.run_until(SECOND * 5, |cluster| active_versions(cluster) == [Protocol::NEWEST; 2]),
         "{:?}",
-        in_force(&cluster)
+        active_versions(&cluster)
     );
-    // The removed server returns with its earlier build.
+    // The removed server restarts with the earlier release.
     cluster.restart(3);
     cluster.run(SECOND * 20);
     assert!(!cluster.members().0.contains(&3) && !cluster.members().1.contains(&3));
@@ -85,9 +86,9 @@ fn missing_server_holds_the_others_back_until_it_is_removed() {
     assert!(cluster.server_events().any(|(_, event)| *event == too_old));
     upgrade(&mut cluster, 3);
     assert!(
-        cluster.run_until(SECOND * 60, |cluster| in_force(cluster) == [Protocol::NEWEST; 3]),
+        cluster.run_until(SECOND * 60, |cluster| active_versions(cluster) == [Protocol::NEWEST; 3]),
         "{:?}",
-        in_force(&cluster)
+        active_versions(&cluster)
     );
 }
 
@@ -103,12 +104,12 @@ fn clients_of_a_new_cluster_never_see_the_earlier_version() {
 }
 
 #[test]
-fn client_agent_of_the_earlier_release_goes_on() {
+fn client_agent_of_the_earlier_release_keeps_working() {
     let mut cluster = three_servers(3);
     cluster.start(earlier(client(9)));
     cluster.join(9, 1);
     cluster.run(SECOND * 3);
-    assert_eq!(in_force(&cluster)[..3], [Protocol::NEWEST; 3]);
+    assert_eq!(active_versions(&cluster)[..3], [Protocol::NEWEST; 3]);
     assert_eq!(cluster.put_at(9, "k", "v"), DONE);
     assert!(matches!(cluster.ask(1, by_rack()), Ok(Response::QueryCreated(_))));
     let Ok(Response::Queries(read)) = cluster.ask(9, Request::List { read: ReadOptions::default() }) else {
@@ -118,7 +119,7 @@ fn client_agent_of_the_earlier_release_goes_on() {
 }
 
 #[test]
-fn archive_of_a_newer_version_is_refused_and_none_changes_the_version() {
+fn restore_rejects_a_newer_archive_and_never_changes_the_active_version() {
     let image_of = |protocol| {
         let mut store = Store::default();
         store.note_applied(lictor_core::id::Index(1));
@@ -135,7 +136,7 @@ fn archive_of_a_newer_version_is_refused_and_none_changes_the_version() {
             .unwrap_or(DONE)
     };
     let mut cluster = Cluster::servers_with(4, 3, |config| config.protocol = Protocol::V7);
-    // The new build must refuse the same archives as the earlier builds.
+    // The new release must reject the same archives as the earlier release.
     upgrade(&mut cluster, 1);
     cluster.run(SECOND * 5);
     let refused = restore(&mut cluster, image_of(Protocol::NEWEST));
@@ -146,7 +147,7 @@ fn archive_of_a_newer_version_is_refused_and_none_changes_the_version() {
         upgrade(&mut cluster, n);
         cluster.run(SECOND * 5);
     }
-    assert_eq!(in_force(&cluster), [Protocol::NEWEST; 3]);
+    assert_eq!(active_versions(&cluster), [Protocol::NEWEST; 3]);
     assert_eq!(restore(&mut cluster, image_of(Protocol::V7)), DONE);
-    assert_eq!(in_force(&cluster), [Protocol::NEWEST; 3]);
+    assert_eq!(active_versions(&cluster), [Protocol::NEWEST; 3]);
 }

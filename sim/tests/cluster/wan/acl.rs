@@ -1,4 +1,5 @@
-//! Access control across datacenters: `dc1` stores the tokens, and each datacenter uses them to authorize requests for its own data.
+//! Tests access control across datacenters. `dc1` stores the tokens, and each datacenter uses them to authorize
+//! requests for its own data.
 
 use lictor_core::api::acl::{NewToken, Replication, Request};
 use lictor_core::api::prepared::{Query, Service};
@@ -6,7 +7,7 @@ use lictor_core::api::{Call, Consistency, Error, ReadOptions, Reply, Response, c
 use lictor_core::config::{Acl, Config, DefaultPolicy, DownPolicy};
 use lictor_sim::Cluster;
 
-use super::neighbours;
+use super::joined_datacenters;
 use crate::support::{DONE, SECOND, get, put};
 
 const ROOT: &str = "root";
@@ -37,8 +38,8 @@ fn may_write(cluster: &mut Cluster, at: u64, token: &str) -> Reply {
 }
 
 #[test]
-fn tokens_are_kept_by_one_datacenter_and_work_in_all() {
-    let mut cluster = neighbours(1, guarded(DownPolicy::ExtendCache));
+fn tokens_are_stored_in_one_datacenter_and_work_in_all() {
+    let mut cluster = joined_datacenters(1, guarded(DownPolicy::ExtendCache));
     // The token is created through the secondary datacenter.
     let id = token(&mut cluster, 14);
     for at in [1, 2, 4, 11, 12, 13, 14] {
@@ -60,8 +61,8 @@ fn tokens_are_kept_by_one_datacenter_and_work_in_all() {
 }
 
 #[test]
-fn servers_give_their_own_token_to_nobody_else() {
-    let mut cluster = neighbours(3, |config| {
+fn servers_do_not_add_their_token_to_forwarded_calls() {
+    let mut cluster = joined_datacenters(3, |config| {
         guarded(DownPolicy::ExtendCache)(config);
         config.acl.token = config.server.then(|| ROOT.to_owned());
     });
@@ -91,11 +92,11 @@ fn servers_give_their_own_token_to_nobody_else() {
 }
 
 #[test]
-fn down_policy_decides_while_the_tokens_are_out_of_reach() {
+fn down_policy_applies_while_the_acl_datacenter_is_unreachable() {
     for (when_down, known, unknown) in
         [(DownPolicy::Allow, true, true), (DownPolicy::Deny, false, false), (DownPolicy::ExtendCache, true, false)]
     {
-        let mut cluster = neighbours(2, guarded(when_down));
+        let mut cluster = joined_datacenters(2, guarded(when_down));
         let id = token(&mut cluster, 1);
         (11..=13).for_each(|at| assert_eq!(may_write(&mut cluster, at, &id), DONE));
         cluster.partition(&[1, 2, 3, 4], &[11, 12, 13, 14]);
@@ -122,8 +123,8 @@ fn replication(cluster: &mut Cluster, at: u64) -> Replication {
 }
 
 #[test]
-fn copies_decide_while_the_tokens_are_out_of_reach() {
-    let mut cluster = neighbours(4, |config| {
+fn replicated_tokens_apply_while_the_acl_datacenter_is_unreachable() {
+    let mut cluster = joined_datacenters(4, |config| {
         guarded(DownPolicy::ExtendCache)(config);
         config.acl.replication_token = config.server.then(|| ROOT.to_owned());
     });

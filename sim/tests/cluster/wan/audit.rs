@@ -1,4 +1,5 @@
-//! The audit log at every kind of agent in two datacenters. The tests drive [`lictor_api::audit`] as the HTTP server does.
+//! Tests the audit log on every kind of agent in two datacenters. The tests drive [`lictor_api::audit`] as the HTTP
+//! server does.
 
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
@@ -12,13 +13,13 @@ use lictor_core::time::Duration;
 use lictor_sim::Cluster;
 use serde_json::{Value, json};
 
-use super::neighbours;
+use super::joined_datacenters;
 use super::outage::{ROOT, Tokens as _, replicating, with_policy};
 use crate::support::SECOND;
 
 const HOSTS: [u64; 8] = [1, 2, 3, 4, 11, 12, 13, 14];
 
-/// A cluster whose agents all have an audit log. The source address of a request is its number.
+/// A cluster in which every agent has an audit log. Each request uses its sequence number as its source address.
 struct Audited {
     cluster: Cluster,
     accessors: BTreeMap<u64, Accessors>,
@@ -28,7 +29,7 @@ struct Audited {
 
 impl Audited {
     fn start(seed: u64) -> Self {
-        let mut cluster = neighbours(seed, replicating);
+        let mut cluster = joined_datacenters(seed, replicating);
         cluster.create_policy("app");
         let token = cluster.create_token(with_policy("app"));
         cluster.await_copy(&token.id, true);
@@ -84,7 +85,8 @@ impl Audited {
         response.filter(|response| response.status() == 200).map(http::Response::into_body)
     }
 
-    /// Writes the queue to a disk that works. Fails if a record contains one of the secrets.
+    /// Flushes the backlog of audit records as if the disk were working, and returns the records. Panics if a record
+    /// contains one of `secrets`.
     fn records(&mut self, secrets: &[&str]) -> Vec<Value> {
         let mut file = String::new();
         while let Some(batch) = self.backlog.poll_batch(self.cluster.now()) {
@@ -145,14 +147,14 @@ fn audit_record_names_a_local_token_of_another_datacenter() {
 }
 
 #[test]
-fn audit_record_follows_a_secret_to_its_new_token() {
+fn audit_record_maps_a_reused_secret_to_its_new_token() {
     let mut audited = Audited::start(2);
     let secret = "5ec2e75e-0000-4000-8000-000000000000";
     let mut accessors = Vec::new();
     for _ in 0..2 {
         let token = audited.cluster.create_token(TokenSpec { secret: secret.to_owned(), ..with_policy("app") });
         assert!(audited.send(4, secret, "PUT kv/k", &token.accessor().to_string()).is_some());
-        // The token cannot be found once this request has run.
+        // The token can no longer be looked up after this request has run.
         assert!(audited.send(4, ROOT, &format!("PUT acl/destroy/{secret}"), "").is_some());
         accessors.push(json!(token.accessor()));
         audited.cluster.run(SECOND * 2);

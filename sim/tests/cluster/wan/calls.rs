@@ -1,4 +1,4 @@
-//! Calls to other datacenters.
+//! Tests calls to other datacenters.
 
 use lictor_core::api::prepared::{Failover, Query, Service};
 use lictor_core::api::{
@@ -14,12 +14,12 @@ use lictor_sim::Cluster;
 use lictor_sim::cluster::{address, peer_id};
 use uuid::Uuid;
 
-use super::neighbours;
+use super::joined_datacenters;
 use crate::support::{ClusterExt as _, DONE, SECOND, get, put, value};
 
 #[test]
-fn calls_reach_the_datacenter_that_they_name() {
-    let mut cluster = neighbours(1, |_| {});
+fn calls_reach_their_target_datacenter() {
+    let mut cluster = joined_datacenters(1, |_| {});
     // The callers are a client agent, the leader and followers.
     for (at, key) in [(4, "a"), (1, "b"), (2, "c"), (3, "d")] {
         assert_eq!(cluster.ask_in(at, "dc2", put(key, "there")), DONE, "{at}");
@@ -37,7 +37,7 @@ fn calls_reach_the_datacenter_that_they_name() {
 #[test]
 fn first_write_after_restarts_in_the_other_datacenter_succeeds() {
     for seed in 0..3 {
-        let mut cluster = neighbours(seed, |_| {});
+        let mut cluster = joined_datacenters(seed, |_| {});
         for restarted in 11..=13 {
             (1..=4).for_each(|at| assert_eq!(cluster.ask_in(at, "dc2", put("k", "1")), DONE, "seed {seed}, at {at}"));
             cluster.power_off(restarted);
@@ -50,7 +50,7 @@ fn first_write_after_restarts_in_the_other_datacenter_succeeds() {
 
 #[test]
 fn blocked_query_wakes_across_datacenters() {
-    let mut cluster = neighbours(2, |_| {});
+    let mut cluster = joined_datacenters(2, |_| {});
     for at in [4, 2] {
         assert_eq!(cluster.put_at(14, "k", "1"), DONE);
         let Ok(Response::KvEntries(read)) = cluster.ask_in(at, "dc2", get("k", Consistency::Default)) else { panic!() };
@@ -64,7 +64,7 @@ fn blocked_query_wakes_across_datacenters() {
         let woken = cluster.wait_for_reply(waiting);
         assert_eq!(value(&woken).as_deref(), Some("2"));
         assert!(cluster.now().since(written) < SECOND / 10);
-        // A client that hangs up leaves no blocked query behind.
+        // When a client disconnects, its blocked query is removed.
         let given_up = cluster.call_in(at, "dc2", kv::Request::Get { key: "never".into(), read });
         cluster.run(SECOND);
         let blocked = |cluster: &Cluster| (11..=13).map(|n| cluster.agent(n).open_calls().0).sum::<usize>();
@@ -76,8 +76,8 @@ fn blocked_query_wakes_across_datacenters() {
 }
 
 #[test]
-fn unreachable_datacenter_is_named_in_time() {
-    let mut cluster = neighbours(3, |_| {});
+fn unreachable_datacenter_is_reported_in_time() {
+    let mut cluster = joined_datacenters(3, |_| {});
     assert_eq!(cluster.put_at(14, "k", "1"), DONE);
     (11..=14).for_each(|n| cluster.power_off(n));
     let blocking = ReadOptions { index: Index(1 << 40), ..ReadOptions::default() };
@@ -105,8 +105,8 @@ fn unreachable_datacenter_is_named_in_time() {
 }
 
 #[test]
-fn call_from_another_datacenter_goes_no_further() {
-    let mut cluster = neighbours(4, |_| {});
+fn call_from_another_datacenter_is_not_forwarded_again() {
+    let mut cluster = joined_datacenters(4, |_| {});
     let forward = |datacenter: Option<&str>, id, run| {
         let call = Call { datacenter: datacenter.map(str::to_owned), ..Call::new(put("k", "1")) };
         let body = Body::Forward(Forward { id: CallId(id), origin: 1, term: Term(0), run, call });
@@ -123,10 +123,10 @@ fn call_from_another_datacenter_goes_no_further() {
     let dropped = |cluster: &Cluster| {
         cluster.notices().iter().filter(|(n, notice)| *n == 1 && matches!(notice, Notice::Dropped { .. })).count()
     };
-    // The forwarded call names no datacenter.
+    // The forwarded call has no target datacenter.
     cluster.input(1, Input::Message(forward(None, 1, 0)));
     assert_eq!(dropped(&cluster), 1);
-    // A write must name the server's current run, so that it cannot be applied twice.
+    // A write must carry the ID of the server's current run, so that it cannot be applied twice.
     cluster.record_messages();
     cluster.input(1, Input::Message(forward(Some("dc1"), 4, 0)));
     let told = cluster.take_messages().into_iter().find_map(|(_, envelope)| match envelope.body {
@@ -134,7 +134,7 @@ fn call_from_another_datacenter_goes_no_further() {
         _ => None,
     });
     let run = told.expect("it tells its run");
-    // The call names its sender's datacenter, or one that does not exist.
+    // The call targets the sender's datacenter, or a datacenter that does not exist.
     for (id, datacenter) in [(2, "dc2"), (3, "dc9")] {
         cluster.input(1, Input::Message(forward(Some(datacenter), id, run)));
     }
@@ -148,14 +148,14 @@ fn call_from_another_datacenter_goes_no_further() {
 }
 
 #[test]
-fn state_is_read_piece_by_piece_where_there_is_none() {
-    let mut cluster = neighbours(8, |config| config.snapshots.piece_bytes = 100);
+fn agent_without_the_store_downloads_a_snapshot_in_chunks() {
+    let mut cluster = joined_datacenters(8, |config| config.snapshots.piece_bytes = 100);
     for (at, text) in [(4, "here"), (14, "there")] {
         for key in ["a", "b", "c", "d", "e", "f", "g", "h"] {
             assert_eq!(cluster.put_at(at, key, text), DONE);
         }
     }
-    // Client agents have no store, and servers have no store of another datacenter.
+    // Client agents have no store, and servers have only the store of their own datacenter.
     for (number, (at, datacenter, text)) in
         [(4, "dc1", "here"), (4, "dc2", "there"), (1, "dc2", "there"), (2, "dc2", "there")].into_iter().enumerate()
     {
@@ -181,8 +181,8 @@ fn state_is_read_piece_by_piece_where_there_is_none() {
 }
 
 #[test]
-fn events_are_fired_where_they_are_meant_for() {
-    let mut cluster = neighbours(5, |_| {});
+fn events_are_fired_in_their_target_datacenter() {
+    let mut cluster = joined_datacenters(5, |_| {});
     let event = event::Event { name: "deploy".to_owned(), ..event::Event::default() };
     assert!(matches!(cluster.ask_in(4, "dc2", event::Request::Fire(event)), Ok(Response::Fired(_))));
     cluster.run(SECOND * 2);
@@ -190,8 +190,8 @@ fn events_are_fired_where_they_are_meant_for() {
 }
 
 #[test]
-fn prepared_query_finds_its_service_elsewhere() {
-    let mut cluster = neighbours(6, |_| {});
+fn prepared_query_fails_over_to_another_datacenter() {
+    let mut cluster = joined_datacenters(6, |_| {});
     let failover = Failover { nearest_n: 0, datacenters: Some(vec!["dc9".to_owned(), "dc2".to_owned()]) };
     let service = Service { service: "web".to_owned(), failover, ..Service::default() };
     let query = Query { name: "web".to_owned(), service, ..Query::default() };
@@ -229,7 +229,7 @@ fn keys_are_changed_in_all_pools() {
     const OLD: &str = "pUqJrVyVRj5jsiYEkM/tFQ==";
     const NEW: &str = "3lg9DxVfKNzI8O+IQ5Ek+Q==";
     let key = lictor_core::keyring::parse_key(OLD).unwrap();
-    let mut cluster = neighbours(7, |config| config.gossip.encryption.key = Some(key.clone()));
+    let mut cluster = joined_datacenters(7, |config| config.gossip.encryption.key = Some(key.clone()));
     let mut operate = |request: keyring::Request| match cluster.ask(4, request) {
         Ok(Response::Keyrings(rings)) => rings,
         other => panic!("{other:?}"),
@@ -259,14 +259,14 @@ fn keys_are_changed_in_all_datacenters_or_in_none() {
     const OLD: &str = "pUqJrVyVRj5jsiYEkM/tFQ==";
     const NEW: &str = "3lg9DxVfKNzI8O+IQ5Ek+Q==";
     let key = lictor_core::keyring::parse_key(OLD).unwrap();
-    let mut cluster = neighbours(8, |config| config.gossip.encryption.key = Some(key.clone()));
+    let mut cluster = joined_datacenters(8, |config| config.gossip.encryption.key = Some(key.clone()));
     let operate = |cluster: &mut Cluster, request: keyring::Request| match cluster.ask(2, request) {
         Ok(Response::Keyrings(rings)) => rings,
         other => panic!("{other:?}"),
     };
     assert!(operate(&mut cluster, keyring::Request::Install(NEW.to_owned())).iter().all(|ring| ring.error().is_none()));
-    // A client agent in one of the datacenters cannot persist its keyring. In one case the failure comes before any change, in the
-    // other case after the other datacenter has changed its keyring.
+    // A client agent in one of the datacenters cannot persist its keyring. In one case, the failure occurs before any
+    // keyring has changed. In the other case, it occurs after the other datacenter has changed its keyring.
     for (full, datacenter) in [(14, "dc2"), (4, "dc1")] {
         cluster.fill_disk(full, true);
         for request in [keyring::Request::Use(NEW.to_owned()), keyring::Request::Remove(NEW.to_owned())] {

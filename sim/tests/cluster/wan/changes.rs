@@ -1,4 +1,4 @@
-//! Change streams that read another datacenter, or whose token another datacenter stores.
+//! Tests change streams across datacenters. The remote datacenter holds either the data or the token.
 
 use lictor_core::api::acl::{NewToken, Request as Acl};
 use lictor_core::api::changes::{EventKind, ResetReason};
@@ -6,13 +6,13 @@ use lictor_core::api::{Consistency, Error};
 use lictor_core::config::{self, DefaultPolicy};
 use lictor_sim::Cluster;
 
-use super::neighbours;
+use super::joined_datacenters;
 use crate::changes::{accept, kinds, stream};
 use crate::support::{ClusterExt as _, DONE, SECOND, put};
 
 #[test]
 fn stream_follows_another_datacenter_and_its_cursor_is_valid_only_there() {
-    let mut cluster = neighbours(1, |_| {});
+    let mut cluster = joined_datacenters(1, |_| {});
     cluster.run(SECOND * 5);
     let mut stream = stream(Consistency::Default, None);
     let state = cluster.ask_in(4, "dc2", stream.clone());
@@ -31,8 +31,8 @@ fn stream_follows_another_datacenter_and_its_cursor_is_valid_only_there() {
 }
 
 #[test]
-fn stream_in_a_secondary_datacenter_follows_its_token() {
-    let mut cluster = neighbours(2, |config| {
+fn stream_in_a_secondary_datacenter_reacts_to_token_changes() {
+    let mut cluster = joined_datacenters(2, |config| {
         config.acl = config::Acl {
             datacenter: Some("dc1".to_owned()),
             by_default: DefaultPolicy::Deny,

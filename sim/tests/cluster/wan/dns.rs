@@ -1,4 +1,4 @@
-//! DNS answers for prepared queries of another datacenter.
+//! Tests DNS answers for prepared queries of another datacenter.
 
 use lictor_core::api::catalog::{self, Node, Registration, Service};
 use lictor_core::api::prepared::{self, Failover, Query};
@@ -6,11 +6,11 @@ use lictor_core::dns::{self, Answer, Kind, Lookup, Options, Question};
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
-use super::neighbours;
+use super::joined_datacenters;
 
-/// Resolves, in `dc1`, a query of `dc2` that fails over to an instance in `dc1`.
+/// Resolves a prepared query of `dc2` from `dc1`. The query fails over to an instance in `dc1`.
 fn resolve(dns_ttl: &str) -> Answer {
-    let mut cluster = neighbours(1, |_| {});
+    let mut cluster = joined_datacenters(1, |_| {});
     let node = Node { name: "outside".to_owned(), address: "192.0.2.1".to_owned(), ..Node::default() };
     let service = Some(Service { name: "web".to_owned(), port: 80, ..Service::default() });
     let registration = Registration { node, service, ..Registration::default() };

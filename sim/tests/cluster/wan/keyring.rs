@@ -1,4 +1,5 @@
-//! Keyring changes whose server stops responding after another datacenter has applied the change.
+//! Tests interrupted keyring changes. The server that handles a change stops responding after another datacenter has
+//! applied the change.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,7 @@ use lictor_core::time::Duration;
 use lictor_sim::Cluster;
 use lictor_sim::cluster::peer_id;
 
-use super::neighbours;
+use super::joined_datacenters;
 use crate::support::SECOND;
 
 const OLD: &str = "pUqJrVyVRj5jsiYEkM/tFQ==";
@@ -30,7 +31,7 @@ fn assert_success(reply: &Reply) {
     assert!(rings.iter().all(|ring| ring.error().is_none()), "{rings:?}");
 }
 
-/// Returns the servers to which the client agent has sent a keyring request, and starts a new recording.
+/// Returns the servers that the client agent has sent a keyring request to. Also restarts the recording of messages.
 fn take_receivers(cluster: &mut Cluster) -> BTreeSet<u64> {
     let mut messages = cluster.take_messages();
     cluster.record_messages();
@@ -41,9 +42,10 @@ fn take_receivers(cluster: &mut Cluster) -> BTreeSet<u64> {
     (1..=3).filter(|n| messages.iter().any(|(_, envelope)| envelope.to == peer_id(*n))).collect()
 }
 
-/// Runs a change of the primary key until only `dc2` has applied it. Returns the call and the server that runs it.
+/// Starts a change of the primary key, and runs until `dc2` has applied the change but `dc1` has not. Returns the
+/// cluster, the call and the server that handles the call.
 fn start_change(seed: u64) -> (Cluster, CallId, u64) {
-    let mut cluster = neighbours(seed, |config| config.gossip.encryption.key = Some(parse_key(OLD).unwrap()));
+    let mut cluster = joined_datacenters(seed, |config| config.gossip.encryption.key = Some(parse_key(OLD).unwrap()));
     assert_success(&cluster.ask(CLIENT, Request::Install(NEW.to_owned())));
     cluster.set_latency(Duration::from_millis(20)..Duration::from_millis(21));
     cluster.record_messages();

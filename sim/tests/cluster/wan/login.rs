@@ -1,4 +1,4 @@
-//! Logins and local tokens, which each datacenter stores for itself.
+//! Tests logins and local tokens, which each datacenter stores separately.
 
 use lictor_core::api::acl::{
     AuthChange, AuthMethod, BindingRule, Change, Login, Query, Records, Request, Token, TokenSpec,
@@ -9,11 +9,11 @@ use lictor_core::config::{Config, DownPolicy};
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
 
-use super::neighbours;
+use super::joined_datacenters;
 use super::outage::{ROOT, Tokens as _, replicating, with_policy};
 use crate::support::{DONE, SECOND, put};
 
-/// An Ed25519 public key, and a JWT for the subject `web` that its private key has signed.
+/// An Ed25519 public key. `JWT` has the subject `web` and is signed with the matching private key.
 const KEY: &str = "MCowBQYDK2VwAyEAZdw98+N11MBZWzoij0qK+WPsZALEkWDGa1YChx6WmH0=";
 const JWT: &str = "eyJhbGciOiJFZERTQSJ9.eyJuYmYiOjEsImV4cCI6MjAwMDAwMDAwMDAsInN1YiI6IndlYiJ9.\
     LdIyPOnIXl1i-HIoT5oOksKqTP0H17gW0asDfVr369e9-KAb_Hfnyf1KxF8HStyKjGF6Ci4vHKIWEk2qKm82BQ";
@@ -33,7 +33,7 @@ fn method(locality: &str, ttl: Duration) -> AuthChange {
     AuthChange::SetMethod(method)
 }
 
-/// Creates the method through one agent. Logins get the policy `app` and the identity of the service `web`.
+/// Creates the auth method through agent `at`. Logins get the policy `app` and the identity of the service `web`.
 fn add_method(cluster: &mut Cluster, at: u64, locality: &str, ttl: Duration) {
     cluster.ask_as(at, ROOT, method(locality, ttl)).unwrap();
     for (kind, name) in [("policy", "app"), ("service", "${value.name}")] {
@@ -44,7 +44,7 @@ fn add_method(cluster: &mut Cluster, at: u64, locality: &str, ttl: Duration) {
 }
 
 fn started(seed: u64, configure: impl Fn(&mut Config)) -> Cluster {
-    let mut cluster = neighbours(seed, |config| {
+    let mut cluster = joined_datacenters(seed, |config| {
         replicating(config);
         configure(config);
     });
@@ -76,7 +76,7 @@ fn query(query: Query) -> Request {
     Request::Query { query, read: ReadOptions::default() }
 }
 
-/// Sends a request with the root token and `?dc=`.
+/// Sends a request with the root token to `datacenter`, as `?dc=` does.
 fn ask_there(cluster: &mut Cluster, at: u64, datacenter: &str, request: Request) -> Reply {
     let call = Call { datacenter: Some(datacenter.to_owned()), token: Some(ROOT.to_owned()), ..Call::new(request) };
     let call = cluster.call_with(at, call);
@@ -126,7 +126,7 @@ fn local_token_is_valid_in_its_datacenter_until_it_expires() {
 }
 
 #[test]
-fn deleting_a_method_leaves_the_tokens_of_the_primarys_method() {
+fn deleting_a_local_method_keeps_the_tokens_of_the_primary_method() {
     let mut cluster = started(3, |_| {});
     assert!(matches!(cluster.ask_as(14, ROOT, method("global", Duration::ZERO)), Err(Error::Invalid(_))));
     add_method(&mut cluster, 4, "global", Duration::ZERO);
@@ -169,7 +169,7 @@ fn requests_find_a_local_token_wherever_it_is_stored() {
 
 #[test]
 fn secondary_without_replication_refuses_auth_methods() {
-    let mut cluster = neighbours(5, |config| {
+    let mut cluster = joined_datacenters(5, |config| {
         replicating(config);
         config.acl.replication_token = None;
     });
@@ -181,7 +181,7 @@ fn secondary_without_replication_refuses_auth_methods() {
 }
 
 #[test]
-fn service_leaves_the_catalog_at_once_after_its_token_has_logged_out() {
+fn service_is_deregistered_immediately_after_its_token_has_logged_out() {
     let mut cluster = started(6, |config| config.acl.agent_token = Some(ROOT.to_owned()));
     add_method(&mut cluster, 14, "local", Duration::ZERO);
     let token = login(&mut cluster, 14);
@@ -227,7 +227,7 @@ fn update_keeps_the_rules_of_a_template() {
 }
 
 #[test]
-fn global_token_is_deleted_although_the_named_datacenter_is_unreachable() {
+fn global_token_is_deleted_although_the_target_datacenter_is_unreachable() {
     let mut cluster = started(9, |_| {});
     let token = cluster.create_token(with_policy("app"));
     cluster.await_copy(&token.id, true);

@@ -1,4 +1,5 @@
-//! Several datacenters: servers 1 to 3 and client 4 of `dc1`, servers 11 to 13 and client 14 of `dc2`.
+//! Tests with two datacenters, and their shared setup. `dc1` has servers 1 to 3 and client agent 4. `dc2` has servers
+//! 11 to 13 and client agent 14.
 
 mod acl;
 mod audit;
@@ -24,7 +25,7 @@ use crate::support::SECOND;
 const DATACENTERS: [(&str, u64); 2] = [("dc1", 0), ("dc2", 10)];
 
 /// Starts two datacenters that have not been joined.
-fn strangers(seed: u64, configure: impl Fn(&mut Config)) -> Cluster {
+fn unjoined_datacenters(seed: u64, configure: impl Fn(&mut Config)) -> Cluster {
     let mut cluster = Cluster::new(seed);
     for (datacenter, base) in DATACENTERS {
         for n in 1..=4 {
@@ -42,8 +43,8 @@ fn strangers(seed: u64, configure: impl Fn(&mut Config)) -> Cluster {
 }
 
 /// Starts two datacenters and joins them through one server.
-fn neighbours(seed: u64, configure: impl Fn(&mut Config)) -> Cluster {
-    let mut cluster = strangers(seed, configure);
+fn joined_datacenters(seed: u64, configure: impl Fn(&mut Config)) -> Cluster {
+    let mut cluster = unjoined_datacenters(seed, configure);
     assert_eq!(cluster.join_wan(12, 1), Ok(Response::Joined(1)));
     cluster.wait_for("all servers know each other", SECOND * 60, |cluster| {
         [1, 2, 3, 11, 12, 13].iter().all(|n| cluster.wan_members(*n).len() == 6)
@@ -52,9 +53,10 @@ fn neighbours(seed: u64, configure: impl Fn(&mut Config)) -> Cluster {
     cluster
 }
 
-/// Calls about the WAN pool.
+/// Test helpers for querying and joining the WAN pool.
 trait Datacenters {
-    /// Returns whether the servers on the three hosts after `base` have a leader that all of them know.
+    /// Returns whether the servers on hosts `base + 1` to `base + 3` have elected a leader. Every running server must
+    /// also know a leader.
     fn has_leader(&self, base: u64) -> bool;
 
     fn join_wan(&mut self, n: u64, other: u64) -> lictor_core::api::Reply;

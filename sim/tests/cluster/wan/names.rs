@@ -1,4 +1,4 @@
-//! Two datacenters with the same name: calls go to the datacenter that had the name first.
+//! Tests two datacenters with the same name. Calls must go to the datacenter that had the name first.
 
 use std::collections::BTreeSet;
 
@@ -13,39 +13,41 @@ use lictor_sim::cluster::{address, expecting_server, in_datacenter, peer_id, ser
 use uuid::Uuid;
 
 use super::Datacenters as _;
-use super::{neighbours, strangers};
+use super::{joined_datacenters, unjoined_datacenters};
 use crate::support::{ClusterExt as _, DONE, SECOND, get, put, value};
 
-/// The host of the server that claims a taken name.
+/// The host of the newcomer. This server claims the name of an existing datacenter.
 const NEWCOMER: u64 = 21;
 
-/// Returns the configuration of a single-server datacenter that has the name of another datacenter.
-fn namesake(datacenter: &str) -> Config {
+/// Returns the configuration of a server that forms a separate datacenter, but uses the name of an existing one.
+fn conflicting_server(datacenter: &str) -> Config {
     let members = Configuration::new([(peer_id(NEWCOMER), address(NEWCOMER))]);
-    // The LAN pool has a name of its own; only the datacenter's name is taken.
+    // The LAN pool has a unique name. Only the datacenter name conflicts.
     let config = in_datacenter("elsewhere", Config { bootstrap: Some(members), ..server(NEWCOMER) });
     Config { datacenter: datacenter.to_owned(), ..config }
 }
 
-/// Views of datacenter IDs, and the start of a server under a taken name.
-trait Namesakes {
-    /// Returns the datacenter IDs in the tags of a datacenter's servers, as server `n` sees them in the WAN pool.
+/// Test helpers that inspect datacenter IDs and start a server with a conflicting datacenter name.
+trait NameConflicts {
+    /// Returns the datacenter IDs in the WAN tags of the servers of `datacenter`. The tags are read from the member
+    /// list of server `n`.
     fn shown_ids(&mut self, n: u64, datacenter: &str) -> BTreeSet<Option<String>>;
 
-    /// Returns the datacenter IDs in the tags of the members of an agent's LAN pool.
+    /// Returns the datacenter IDs that are advertised in the LAN pool of agent `n`. The IDs come from the members'
+    /// tags.
     fn lan_ids(&self, n: u64) -> BTreeSet<Uuid>;
 
     fn knows_datacenter(&self, n: u64, name: &str) -> bool;
 
-    /// Starts a server under the name of a datacenter, and joins it to the WAN pool through another server.
-    fn start_namesake(&mut self, config: Config, through: u64);
+    /// Starts a server with a conflicting datacenter name, and joins it to the WAN pool via the server `through`.
+    fn start_conflicting_server(&mut self, config: Config, through: u64);
 
     fn servers_of(&self, n: u64, datacenter: &str) -> BTreeSet<PeerId>;
 
-    fn has_named(&self, n: u64, is_it: impl Fn(&PoolEvent) -> bool) -> bool;
+    fn has_reported(&self, n: u64, is_match: impl Fn(&PoolEvent) -> bool) -> bool;
 }
 
-impl Namesakes for Cluster {
+impl NameConflicts for Cluster {
     fn shown_ids(&mut self, n: u64, datacenter: &str) -> BTreeSet<Option<String>> {
         let members = self.wan_members(n).into_iter().filter(|member| member.tags["dc"] == datacenter);
         members.map(|member| member.tags.get(DATACENTER_ID_TAG).cloned()).collect()
@@ -62,7 +64,7 @@ impl Namesakes for Cluster {
         self.agent(n).datacenter_ids().any(|(known, _)| known == name)
     }
 
-    fn start_namesake(&mut self, config: Config, through: u64) {
+    fn start_conflicting_server(&mut self, config: Config, through: u64) {
         self.start(config);
         self.wait_for("it leads itself", SECOND * 20, |cluster| cluster.agent(NEWCOMER).raft().is_leader());
         assert_eq!(self.join_wan(NEWCOMER, through), Ok(Response::Joined(1)));
@@ -77,8 +79,8 @@ impl Namesakes for Cluster {
         self.agent(n).servers_of(datacenter).into_iter().collect()
     }
 
-    fn has_named(&self, n: u64, is_it: impl Fn(&PoolEvent) -> bool) -> bool {
-        self.notices().iter().any(|(at, notice)| *at == n && matches!(notice, Notice::Wan(event) if is_it(event)))
+    fn has_reported(&self, n: u64, is_match: impl Fn(&PoolEvent) -> bool) -> bool {
+        self.notices().iter().any(|(at, notice)| *at == n && matches!(notice, Notice::Wan(event) if is_match(event)))
     }
 }
 
@@ -87,8 +89,8 @@ fn first_three() -> BTreeSet<PeerId> {
 }
 
 /// Starts two datacenters whose servers know each other's datacenter IDs.
-fn acquainted(seed: u64) -> Cluster {
-    let mut cluster = neighbours(seed, |_| {});
+fn with_known_ids(seed: u64) -> Cluster {
+    let mut cluster = joined_datacenters(seed, |_| {});
     cluster.wait_for("the names are bound", SECOND * 60, |cluster| {
         [1, 2, 3].iter().all(|n| cluster.knows_datacenter(*n, "dc2"))
             && [11, 12, 13].iter().all(|n| cluster.knows_datacenter(*n, "dc1"))
@@ -97,9 +99,9 @@ fn acquainted(seed: u64) -> Cluster {
 }
 
 #[test]
-fn newcomer_under_a_taken_name_gets_no_calls() {
-    let mut cluster = acquainted(1);
-    cluster.start_namesake(namesake("dc1"), 12);
+fn newcomer_with_a_conflicting_name_gets_no_calls() {
+    let mut cluster = with_known_ids(1);
+    cluster.start_conflicting_server(conflicting_server("dc1"), 12);
     assert_eq!(cluster.put_at(NEWCOMER, "k", "newcomer"), DONE);
     for at in [11, 12, 13, 14] {
         assert_eq!(cluster.ask_in(at, "dc1", put("k", "right")), DONE);
@@ -108,11 +110,14 @@ fn newcomer_under_a_taken_name_gets_no_calls() {
     assert_eq!(value(&cluster.ask(1, get("k", Consistency::Default))).as_deref(), Some("right"));
     assert_eq!(value(&cluster.ask(NEWCOMER, get("k", Consistency::Default))).as_deref(), Some("newcomer"));
     for n in [11, 12, 13] {
-        assert!(cluster.has_named(n, |event| matches!(event, PoolEvent::NameTaken { name, .. } if name == "n21.dc1")));
+        assert!(
+            cluster.has_reported(n, |event| matches!(event, PoolEvent::NameTaken { name, .. } if name == "n21.dc1"))
+        );
     }
     for n in [1, 2, 3] {
         assert!(
-            cluster.has_named(n, |event| matches!(event, PoolEvent::SameDatacenter { name, .. } if name == "n21.dc1"))
+            cluster
+                .has_reported(n, |event| matches!(event, PoolEvent::SameDatacenter { name, .. } if name == "n21.dc1"))
         );
     }
     let marked = |members: Vec<Member>| -> Vec<String> {
@@ -140,25 +145,26 @@ fn newcomer_under_a_taken_name_gets_no_calls() {
     assert_eq!(value(&cluster.ask_in(14, "dc1", get("k", Consistency::Default))).as_deref(), Some("right"));
 }
 
-/// The newcomer's datacenter gets its ID during the join, when the newcomer knows few members to gossip it to.
+/// The newcomer's datacenter gets its ID during the join. At that point, the newcomer knows only a few members and can
+/// gossip the ID only to them.
 #[test]
-fn newcomer_that_joins_at_its_start_is_named_soon() {
-    let mut cluster = acquainted(7);
-    let mut config = namesake("dc1");
+fn conflicting_newcomer_that_joins_at_startup_is_reported_soon() {
+    let mut cluster = with_known_ids(7);
+    let mut config = conflicting_server("dc1");
     config.wan.as_mut().unwrap().retry.join = vec![wan_address(12).to_string()];
     cluster.start(config);
     cluster.wait_for("all name it", SECOND * 10, |cluster| {
-        let is_it = |event: &PoolEvent| {
+        let is_match = |event: &PoolEvent| {
             matches!(event, PoolEvent::NameTaken { name, .. } | PoolEvent::SameDatacenter { name, .. } if name == "n21.dc1")
         };
-        [1, 2, 3, 11, 12, 13].iter().all(|n| cluster.has_named(*n, is_it))
+        [1, 2, 3, 11, 12, 13].iter().all(|n| cluster.has_reported(*n, is_match))
     });
 }
 
 #[test]
-fn server_that_lost_its_disk_learns_from_its_neighbours_who_has_a_name() {
-    let mut cluster = acquainted(2);
-    cluster.start_namesake(namesake("dc1"), 1);
+fn wiped_server_learns_datacenter_ids_from_its_peers() {
+    let mut cluster = with_known_ids(2);
+    cluster.start_conflicting_server(conflicting_server("dc1"), 1);
     cluster.wipe(13);
     let mut empty = in_datacenter("dc2", server(15));
     empty.name = "n15".to_owned();
@@ -170,82 +176,82 @@ fn server_that_lost_its_disk_learns_from_its_neighbours_who_has_a_name() {
 }
 
 #[test]
-fn datacenter_that_was_built_anew_takes_its_place_once_an_operator_says_so() {
-    let mut cluster = acquainted(3);
+fn rebuilt_datacenter_regains_its_name_once_its_id_is_configured() {
+    let mut cluster = with_known_ids(3);
     let id = cluster.agent(11).datacenter_ids().find(|(name, _)| *name == "dc1").unwrap().1;
     (1..=4).for_each(|n| cluster.wipe(n));
-    cluster.start_namesake(namesake("dc1"), 12);
+    cluster.start_conflicting_server(conflicting_server("dc1"), 12);
     cluster.wait_for("the former servers are missed", SECOND * 300, |cluster| cluster.servers_of(11, "dc1").is_empty());
     let expected = |event: &PoolEvent| matches!(event, PoolEvent::NameTaken { expected, .. } if *expected == id);
-    assert!(cluster.has_named(11, expected));
-    cluster.start(Config { datacenter_id: Some(id), ..namesake("dc1") });
+    assert!(cluster.has_reported(11, expected));
+    cluster.start(Config { datacenter_id: Some(id), ..conflicting_server("dc1") });
     cluster.wait_for("it gets calls", SECOND * 60, |cluster| {
         [11, 12, 13].iter().all(|n| cluster.servers_of(*n, "dc1") == [peer_id(NEWCOMER)].into())
     });
     // The server keeps the ID when it restarts without the setting.
-    cluster.start(namesake("dc1"));
+    cluster.start(conflicting_server("dc1"));
     cluster.wait_for("it leads itself", SECOND * 20, |cluster| cluster.agent(NEWCOMER).raft().is_leader());
     cluster.run(SECOND * 30);
     assert_eq!(cluster.shown_ids(11, "dc1").into_iter().flatten().next_back(), Some(id.to_string()));
     assert_eq!(cluster.servers_of(12, "dc1"), [peer_id(NEWCOMER)].into());
 }
 
-/// The new server does not know the others, but they have its address in `retry_join`.
+/// The new server does not know the other servers, but they have its address in `retry_join`.
 #[test]
-fn datacenter_whose_servers_were_replaced_is_sought_at_the_configured_addresses() {
+fn datacenter_with_replaced_servers_is_found_through_retry_join() {
     let joins = |config: &mut Config| {
         if let Some(wan) = &mut config.wan {
             wan.retry.join = vec![wan_address(1).to_string(), wan_address(NEWCOMER).to_string()];
         }
     };
-    let mut cluster = neighbours(6, joins);
+    let mut cluster = joined_datacenters(6, joins);
     cluster.wait_for("it has an ID", SECOND * 60, |cluster| cluster.knows_datacenter(11, "dc1"));
     let id = cluster.agent(11).datacenter_ids().find(|(name, _)| *name == "dc1").unwrap().1;
     (1..=4).for_each(|n| cluster.wipe(n));
     cluster.wait_for("the former servers are missed", SECOND * 300, |cluster| cluster.servers_of(11, "dc1").is_empty());
-    cluster.start(Config { datacenter_id: Some(id), ..namesake("dc1") });
+    cluster.start(Config { datacenter_id: Some(id), ..conflicting_server("dc1") });
     cluster.wait_for("it gets calls", SECOND * 90, |cluster| {
         [11, 12, 13].iter().all(|n| cluster.servers_of(*n, "dc1") == [peer_id(NEWCOMER)].into())
     });
 }
 
 #[test]
-fn name_is_free_once_all_its_servers_have_left() {
-    let mut cluster = acquainted(4);
+fn name_is_released_once_all_its_servers_have_left() {
+    let mut cluster = with_known_ids(4);
     for n in 1..=3 {
         cluster.ask(n, Request::Leave).unwrap();
         cluster
             .wait_for("the others know", SECOND * 30, |cluster| cluster.servers_of(11, "dc1").len() == 3 - n as usize);
     }
-    cluster.start_namesake(namesake("dc1"), 12);
+    cluster.start_conflicting_server(conflicting_server("dc1"), 12);
     cluster.wait_for("it has the name", SECOND * 60, |cluster| {
         [11, 12, 13].iter().all(|n| cluster.servers_of(*n, "dc1") == [peer_id(NEWCOMER)].into())
     });
 }
 
 #[test]
-fn name_of_servers_without_a_disk_is_free_once_they_are_gone() {
-    let mut cluster = acquainted(5);
+fn name_of_diskless_servers_is_released_once_they_are_gone() {
+    let mut cluster = with_known_ids(5);
     let config = |id| {
-        let mut config = namesake("dc3");
+        let mut config = conflicting_server("dc3");
         config.settings.dev_mode = true;
         config.id = peer_id(id);
         config.gossip.options.pool = format!("lan:{id}");
         config.bootstrap = Some(Configuration::new([(peer_id(id), address(NEWCOMER))]));
         config
     };
-    cluster.start_namesake(config(NEWCOMER), 12);
+    cluster.start_conflicting_server(config(NEWCOMER), 12);
     cluster.wait_for("its name is bound", SECOND * 60, |cluster| cluster.knows_datacenter(11, "dc3"));
-    // The server returns with an empty disk before any peer has noticed its failure.
+    // The server restarts with an empty disk before any peer has noticed its failure.
     cluster.wipe(NEWCOMER);
-    cluster.start_namesake(config(31), 12);
+    cluster.start_conflicting_server(config(31), 12);
     cluster.wait_for("it is found again", SECOND * 60, |cluster| {
         [1, 2, 3, 11, 12, 13].iter().all(|n| cluster.servers_of(*n, "dc3") == [peer_id(31)].into())
     });
 }
 
 #[test]
-fn servers_agree_on_one_id_however_often_their_leader_crashes() {
+fn servers_agree_on_one_id_despite_repeated_leader_crashes() {
     let mut several = 0;
     for seed in 0..20 {
         let mut cluster = Cluster::new(100 + seed);
@@ -278,17 +284,18 @@ fn servers_agree_on_one_id_however_often_their_leader_crashes() {
 }
 
 #[test]
-fn two_datacenters_that_come_under_one_name_are_named() {
-    let mut cluster = strangers(6, |_| {});
-    cluster.start(namesake("dc1"));
+fn two_datacenters_that_join_with_the_same_name_are_reported() {
+    let mut cluster = unjoined_datacenters(6, |_| {});
+    cluster.start(conflicting_server("dc1"));
     cluster.wait_for("it leads itself", SECOND * 20, |cluster| cluster.agent(NEWCOMER).raft().is_leader());
     assert_eq!(cluster.join_wan(NEWCOMER, 1), Ok(Response::Joined(1)));
     cluster.run(SECOND * 30);
     assert_eq!(cluster.join_wan(12, 1), Ok(Response::Joined(1)));
     cluster.wait_for("somebody tells", SECOND * 60, |cluster| {
         [11, 12, 13].iter().all(|n| {
-            cluster
-                .has_named(*n, |event| matches!(event, PoolEvent::NameUndecided { .. } | PoolEvent::NameTaken { .. }))
+            cluster.has_reported(*n, |event| {
+                matches!(event, PoolEvent::NameUndecided { .. } | PoolEvent::NameTaken { .. })
+            })
         })
     });
 }

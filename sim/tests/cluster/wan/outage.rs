@@ -1,4 +1,4 @@
-//! Tokens in `dc2` while `dc1`, which owns them, is unreachable.
+//! Tests tokens in `dc2` while `dc1` is unreachable. `dc1` is the primary datacenter, which stores the tokens.
 
 use lictor_core::api::acl::{
     AgentToken, Change, Grants, Link, Policy, Query, Records, Request, RuleSet, Token, TokenSpec,
@@ -7,7 +7,7 @@ use lictor_core::api::{Error, ReadOptions, Reply, Response, agent};
 use lictor_core::config::{Acl, Config, DefaultPolicy, DownPolicy};
 use lictor_sim::Cluster;
 
-use super::neighbours;
+use super::joined_datacenters;
 use crate::support::{DONE, SECOND, put};
 
 pub(super) const ROOT: &str = "root";
@@ -27,7 +27,7 @@ pub(super) fn replicating(config: &mut Config) {
     config.acl.enforced.version_8 = true;
 }
 
-/// Token management in `dc1`, and its effects in `dc2`.
+/// Test helpers that manage tokens in `dc1` and observe the effects in `dc2`.
 pub(super) trait Tokens {
     fn change_acl(&mut self, change: Change) -> Option<Records>;
 
@@ -35,12 +35,12 @@ pub(super) trait Tokens {
 
     fn create_token(&mut self, spec: TokenSpec) -> Token;
 
-    /// Waits until all servers of `dc2` have a token, or until none has it.
+    /// Waits until the token exists on all running servers of `dc2`, or on none of them if `exists` is false.
     fn await_copy(&mut self, id: &str, exists: bool);
 
     fn cut_off_primary(&mut self);
 
-    /// Uses a token for a request that the agent itself authorizes.
+    /// Sends a request with a token to agent `at`. That agent authorizes the request locally.
     fn use_token(&mut self, at: u64, id: &str) -> Reply;
 
     fn set_replication_token(&mut self, secret: &str);
@@ -99,7 +99,7 @@ pub(super) fn with_policy(name: &str) -> TokenSpec {
 }
 
 fn with_token(seed: u64, configure: impl Fn(&mut Config)) -> (Cluster, Token) {
-    let mut cluster = neighbours(seed, |config| {
+    let mut cluster = joined_datacenters(seed, |config| {
         replicating(config);
         configure(config);
     });
@@ -203,8 +203,8 @@ fn ttls_of_server_and_client_agent_do_not_add_up() {
 }
 
 #[test]
-fn deletion_that_only_the_servers_have_cached_reaches_a_client_agent() {
-    let mut cluster = neighbours(20, |config| {
+fn deletion_cached_only_by_servers_reaches_a_client_agent() {
+    let mut cluster = joined_datacenters(20, |config| {
         replicating(config);
         config.acl.replication_token = None;
     });

@@ -1,4 +1,4 @@
-//! The WAN pool: one join connects all servers, and a restart needs no further join.
+//! Tests the WAN pool: one join connects all servers, and a restart needs no further join.
 
 use lictor_core::api::agent::Request;
 use lictor_core::api::{Error, Response, coordinate};
@@ -7,12 +7,12 @@ use lictor_sim::Cluster;
 use lictor_sim::cluster::{gossip_address, in_datacenter, peer_id, server, wan_address};
 
 use super::Datacenters as _;
-use super::{neighbours, strangers};
+use super::{joined_datacenters, unjoined_datacenters};
 use crate::support::SECOND;
 
 #[test]
-fn one_join_brings_datacenters_together() {
-    let mut cluster = strangers(1, |_| {});
+fn one_join_connects_all_servers_of_both_datacenters() {
+    let mut cluster = unjoined_datacenters(1, |_| {});
     assert_eq!(cluster.datacenters(2), ["dc1"]);
     assert_eq!(cluster.join_wan(12, 1), Ok(Response::Joined(1)));
     cluster.wait_for("all servers know each other", SECOND * 60, |cluster| {
@@ -38,8 +38,8 @@ fn one_join_brings_datacenters_together() {
 }
 
 #[test]
-fn who_listens_elsewhere_is_not_joined() {
-    let mut cluster = strangers(2, |_| {});
+fn wan_join_fails_for_addresses_outside_the_wan_pool() {
+    let mut cluster = unjoined_datacenters(2, |_| {});
     for (what, addresses) in [
         ("a client agent", vec![wan_address(14).to_string()]),
         ("the port of a datacenter's own pool", vec![gossip_address(11).to_string()]),
@@ -53,7 +53,7 @@ fn who_listens_elsewhere_is_not_joined() {
 
 #[test]
 fn restarted_datacenter_finds_the_others_again() {
-    let mut cluster = neighbours(3, |_| {});
+    let mut cluster = joined_datacenters(3, |_| {});
     cluster.run(SECOND * 10);
     (11..=14).for_each(|n| cluster.power_off(n));
     cluster.run(SECOND * 120);
@@ -66,7 +66,7 @@ fn restarted_datacenter_finds_the_others_again() {
 
 #[test]
 fn remote_servers_are_saved_once_a_full_disk_has_space() {
-    let mut cluster = strangers(3, |_| {});
+    let mut cluster = unjoined_datacenters(3, |_| {});
     cluster.fill_disk(11, true);
     assert_eq!(cluster.join_wan(12, 1), Ok(Response::Joined(1)));
     cluster.wait_for("the server knows all others", SECOND * 60, |cluster| cluster.live_servers(11) == 6);
@@ -78,9 +78,9 @@ fn remote_servers_are_saved_once_a_full_disk_has_space() {
 }
 
 #[test]
-fn moved_server_is_brought_along() {
-    let mut cluster = neighbours(4, |_| {});
-    // The server loses its disk and returns at another address.
+fn moved_server_rejoins_the_wan_pool_at_its_new_address() {
+    let mut cluster = joined_datacenters(4, |_| {});
+    // The server loses its disk and restarts at another address.
     cluster.wipe(13);
     let mut moved = in_datacenter("dc2", server(15));
     moved.name = "n13".to_owned();
@@ -97,7 +97,7 @@ fn moved_server_is_brought_along() {
 
 #[test]
 fn leaving_server_leaves_both_pools() {
-    let mut cluster = neighbours(5, |_| {});
+    let mut cluster = joined_datacenters(5, |_| {});
     cluster.ask(13, Request::Leave).unwrap();
     cluster.wait_for("the others know", SECOND * 30, |cluster| {
         cluster.live_servers(1) == 5 && cluster.live_servers(11) == 5
@@ -106,10 +106,10 @@ fn leaving_server_leaves_both_pools() {
 }
 
 #[test]
-fn second_datacenter_of_one_name_is_reported() {
-    let mut cluster = strangers(6, |config| {
+fn second_datacenter_with_the_same_name_is_reported() {
+    let mut cluster = unjoined_datacenters(6, |config| {
         if config.datacenter == "dc2" {
-            // The second datacenter takes the name of the first one.
+            // The second datacenter uses the same name as the first.
             config.datacenter = "dc1".to_owned();
         }
     });
@@ -123,10 +123,11 @@ fn second_datacenter_of_one_name_is_reported() {
     assert_eq!(cluster.datacenters(1), ["dc1"]);
 }
 
-/// A server that has the ID of a server in another datacenter leaves the WAN pool, and forgets its routes to other datacenters.
+/// A server has the same ID as a server in another datacenter. It must leave the WAN pool and drop its routes to other
+/// datacenters.
 #[test]
-fn copied_server_has_no_way_to_other_datacenters() {
-    let mut cluster = strangers(7, |config| {
+fn server_with_a_duplicate_id_has_no_route_to_other_datacenters() {
+    let mut cluster = unjoined_datacenters(7, |config| {
         if config.name == "n12" {
             config.id = peer_id(2);
         }

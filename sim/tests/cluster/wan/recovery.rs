@@ -1,4 +1,4 @@
-//! Routes and keyring operations after a refuted leave or a restart.
+//! Tests routes and keyring operations after a refuted leave or a restart.
 
 use lictor_core::api::agent::Request;
 use lictor_core::api::keyring;
@@ -7,7 +7,7 @@ use lictor_core::config::Config;
 use lictor_core::gossip::Key;
 use lictor_sim::cluster::{expecting_server, in_datacenter};
 
-use super::{Datacenters as _, neighbours};
+use super::{Datacenters as _, joined_datacenters};
 use crate::support::SECOND;
 
 fn encrypt(config: &mut Config) {
@@ -20,9 +20,9 @@ fn is_success(reply: &Reply) -> bool {
 
 #[test]
 fn server_that_refutes_a_forced_leave_gets_calls_again() {
-    let mut cluster = neighbours(1, |_| {});
+    let mut cluster = joined_datacenters(1, |_| {});
     cluster.run(SECOND * 60);
-    // Server 12 cannot refute the leave before the pruning of server 13 makes server 1 compute its routes.
+    // Pruning server 13 makes server 1 recompute its routes before server 12 can refute the leave.
     cluster.power_off(13);
     cluster.wait_for("server 13 has failed", SECOND * 300, |cluster| cluster.live_servers(1) == 5);
     for (node, prune) in [("n12.dc2", false), ("n13.dc2", true)] {
@@ -33,8 +33,8 @@ fn server_that_refutes_a_forced_leave_gets_calls_again() {
 }
 
 #[test]
-fn keyring_operation_includes_datacenters_that_are_met_after_it_began() {
-    let mut cluster = neighbours(1, encrypt);
+fn keyring_operation_includes_datacenters_discovered_after_it_began() {
+    let mut cluster = joined_datacenters(1, encrypt);
     cluster.run(SECOND * 30);
     cluster.restart(1);
     let reply = cluster.ask(1, keyring::Request::List);

@@ -1,4 +1,4 @@
-//! Replication of tokens, policies and roles from `dc1` to `dc2`.
+//! Tests the replication of tokens, policies and roles from `dc1` to `dc2`.
 
 use lictor_core::api::acl::{Change, Policy, Replication, Request, RuleSet, TokenSpec};
 use lictor_core::api::{Call, Error, ReadOptions, Response, snapshot};
@@ -9,12 +9,12 @@ use lictor_sim::Cluster;
 use lictor_sim::cluster::{expecting_server, in_datacenter};
 use uuid::Uuid;
 
-use super::neighbours;
+use super::joined_datacenters;
 use super::outage::Tokens as _;
 use super::outage::{ROOT, replicating, with_policy};
 use crate::support::{ClusterExt as _, DONE, SECOND};
 
-/// Views of token replication.
+/// Test helpers that inspect token replication.
 trait Replicas {
     fn replication(&mut self) -> Replication;
 
@@ -47,7 +47,7 @@ impl Replicas for Cluster {
 
 #[test]
 fn policy_is_stored_once_and_its_changes_survive_new_leaders() {
-    let mut cluster = neighbours(1, replicating);
+    let mut cluster = joined_datacenters(1, replicating);
     let policy = cluster.create_policy("app");
     let token = cluster.create_token(with_policy("app"));
     cluster.await_replication();
@@ -65,9 +65,9 @@ fn policy_is_stored_once_and_its_changes_survive_new_leaders() {
 }
 
 #[test]
-fn list_is_used_until_both_datacenters_are_upgraded() {
+fn tokens_are_replicated_as_a_full_list_until_both_datacenters_are_upgraded() {
     for (old, servers) in [("dc1", 1..=3), ("dc2", 11..=13)] {
-        let mut cluster = neighbours(2, |config| {
+        let mut cluster = joined_datacenters(2, |config| {
             replicating(config);
             if config.datacenter == old {
                 config.protocol = Protocol::V9;
@@ -96,7 +96,7 @@ fn list_is_used_until_both_datacenters_are_upgraded() {
 
 #[test]
 fn failure_is_reported_with_its_cause() {
-    let mut cluster = neighbours(3, replicating);
+    let mut cluster = joined_datacenters(3, replicating);
     cluster.await_replication();
     cluster.set_replication_token("mistyped");
     cluster.run(SECOND * 30);
@@ -115,7 +115,7 @@ fn failure_is_reported_with_its_cause() {
 
 #[test]
 fn snapshots_of_a_secondary_have_no_tokens() {
-    let mut cluster = neighbours(4, replicating);
+    let mut cluster = joined_datacenters(4, replicating);
     let local =
         cluster.create_token(TokenSpec { local_to: Some("dc2".to_owned()), ..with_policy("global-management") });
     cluster.await_copy(&local.id, true);
@@ -150,7 +150,7 @@ fn snapshots_of_a_secondary_have_no_tokens() {
 
 #[test]
 fn recreated_management_token_is_reported() {
-    let mut cluster = neighbours(5, replicating);
+    let mut cluster = joined_datacenters(5, replicating);
     let other = cluster.create_token(with_policy("global-management"));
     assert_eq!(cluster.ask_as(1, &other.id, Request::Destroy { id: ROOT.to_owned() }), DONE);
     cluster.power_off(cluster.leader_among([1, 2, 3]));

@@ -1,4 +1,4 @@
-//! Uncommitted changes of a command, before it is certain that the command takes place.
+//! Stages the changes of a command, so that they can be discarded if the command fails.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,14 @@ use lictor_core::store::{kv, txn::Op};
 use super::{Model, Row};
 use crate::kernel::oracle::nodes::Nodes;
 
-/// Changed rows by key, and whether the command has locked them.
+/// The changed rows, by key. Each row has a flag that is true if the command locked the key.
 pub(crate) type Changed = BTreeMap<Bytes, (Option<Row>, bool)>;
 
-/// Model with changes that may still be dropped. The changes have the model's last index.
+/// A set of staged changes on top of the model. The changes use the model's last applied index.
 pub(crate) struct Draft<'a> {
     model: &'a Model,
     changed: Changed,
-    /// The nodes, if an operation concerned them.
+    /// A working copy of the catalog nodes, created by the first catalog operation.
     nodes: Option<Nodes>,
 }
 
@@ -87,7 +87,7 @@ impl<'a> Draft<'a> {
         self.changed.insert(key.clone(), (row, is_locked));
     }
 
-    /// Returns the lock index and the holder of a key after a put, if the put takes place.
+    /// Predicts the effect of a put on a key's lock. Returns the new lock index and holder, or `None` if the put fails.
     fn lock_after(&self, key: &Bytes, mode: kv::Mode) -> Option<(u64, Option<lictor_core::id::SessionId>)> {
         let row = self.row(key);
         let modified = row.map_or(Index(0), |(modified, _)| modified);
@@ -108,7 +108,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Returns whether an earlier operation has locked a key.
+    /// Returns whether an earlier operation in this draft locked the key.
     fn is_locked(&self, key: &Bytes) -> bool {
         self.changed.get(key).is_some_and(|(_, is_locked)| *is_locked)
     }

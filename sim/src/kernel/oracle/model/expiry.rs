@@ -1,4 +1,5 @@
-//! The deadlines of expiring keys, as the committed log sets them. `check/expiry.rs` compares the deletions with real time.
+//! Models the deadlines of expiring keys, based on the committed log. `check/expiry.rs` checks that the keys are
+//! deleted at the right time.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use lictor_core::time::Duration;
 
 use super::{CheckOutcome, Draft, Model};
 
-/// The expiry clock, and the deadline of each key on it.
+/// The expiry clock, and each key's deadline on that clock.
 #[derive(Debug, Default)]
 pub(super) struct Expiries {
     clock: Duration,

@@ -1,9 +1,11 @@
-//! Membership, and the majorities that it allows. A server uses a configuration as soon as it is in its log. Any two
-//! configurations that are in force at the same time must not allow disjoint majorities. Therefore:
+//! Checks raft membership changes and quorums. A server uses a configuration as soon as the configuration is in its
+//! log. If two configurations are active at the same time, their majorities must overlap. These rules ensure the
+//! overlap:
 //!
-//! - a configuration differs from the previous one in the log by one vote at most;
-//! - a leader appends one only when the previous one is committed, as well as an entry of its own term;
-//! - a server acts on the latest configuration in its log, its snapshot included.
+//! - A configuration differs from the previous one in the log by at most one voter.
+//! - A leader appends a configuration only after it has committed both the previous configuration and an entry of its
+//!   own term.
+//! - A server uses the latest configuration in its log or snapshot.
 
 use lictor_core::id::Index;
 use lictor_core::raft::{Configuration, Entry, Payload, Status};
@@ -19,19 +21,20 @@ pub(super) fn majority(of: usize) -> usize {
     of / 2 + 1
 }
 
-/// Returns the voters by their numbers.
+/// Returns the server numbers of the voters in a configuration.
 pub(crate) fn voters(configuration: &Configuration) -> impl Iterator<Item = usize> + '_ {
     configuration.voters().map(server_of)
 }
 
-/// Returns the number of votes by which two configurations differ.
-pub(super) fn votes_apart(one: &Configuration, other: &Configuration) -> usize {
+/// Returns the number of voters that are in only one of the two configurations.
+pub(super) fn voter_difference(one: &Configuration, other: &Configuration) -> usize {
     let lacks = |one: &Configuration, other: &Configuration| one.voters().filter(|id| !other.is_voter(*id)).count();
     lacks(one, other) + lacks(other, one)
 }
 
 impl Watcher {
-    /// Checks an entry that joins a log: a configuration must fit the previous ones.
+    /// Checks that a newly appended configuration entry is a valid successor to the previous configuration. Ignores
+    /// other entries.
     pub(super) fn check_members(&self, number: usize, status: &Status, entry: &Entry) -> CheckOutcome {
         let Payload::Configuration(new) = &entry.payload else { return Ok(()) };
         let server = &self.servers[number];
@@ -54,7 +57,7 @@ impl Watcher {
             );
             return Ok(());
         };
-        let apart = votes_apart(old, new);
+        let apart = voter_difference(old, new);
         require!(
             apart <= 1 || self.forced.as_ref() == Some(new),
             "raft/single-member-change",
@@ -73,9 +76,9 @@ impl Watcher {
                 entry.index
             );
         }
-        let made_it = status.role == "leader" && entry.term == status.term;
-        // Those that an operator has named stand in the log as soon as there is a leader.
-        if made_it && self.forced.as_ref() != Some(new) {
+        let is_author = status.role == "leader" && entry.term == status.term;
+        // A forced configuration is exempt, because it is appended as soon as a leader is elected.
+        if is_author && self.forced.as_ref() != Some(new) {
             require!(
                 *before <= status.commit,
                 "raft/one-change-at-a-time",
@@ -101,7 +104,8 @@ impl Watcher {
         Ok(())
     }
 
-    /// Checks that a server acts on the latest configuration in its log, or on the one that an operator has named.
+    /// Checks that a server uses the correct configuration. This is either the latest configuration in its log or a
+    /// configuration that an operator forced.
     pub(super) fn check_in_force(&self, number: usize, log: &(impl ReadLog + ?Sized)) -> CheckOutcome {
         let Some((at, members)) = log.members().filter(|(_, members)| self.forced.as_ref() != Some(*members)) else {
             return Ok(());
@@ -122,8 +126,8 @@ impl Watcher {
         Ok(())
     }
 
-    /// Checks that the last committed entry is in every majority that may still elect a leader. Servers with lost disks
-    /// elect nobody.
+    /// Checks that the last committed entry is on enough disks. The servers that lack the entry must not form a
+    /// majority, or they could elect a leader. Servers that lost their disks are not counted, because they cannot vote.
     pub(super) fn last_committed_is_durable(&self) -> CheckOutcome {
         let (Some(last), Some((_, members))) = (self.committed.last(), self.committed_configurations.last()) else {
             return Ok(());
@@ -143,8 +147,9 @@ impl Watcher {
         Ok(())
     }
 
-    /// Checks that an entry which this server is the first to commit is on the disks of a majority. The configuration
-    /// that counts is the latest in its log or, if that one came in the same step, the previous one.
+    /// Checks that a newly committed entry is on the disks of a majority. The check applies only if this server is the
+    /// first to commit the entry. It uses the latest configuration in the server's log. If that configuration was
+    /// appended in the same step, a majority of the previous configuration also suffices.
     pub(super) fn newly_committed_is_durable(&self, number: usize, length_before: usize) -> CheckOutcome {
         let Some(last) = self.committed.last() else { return Ok(()) };
         let at = self.committed.len() - 1;
@@ -161,9 +166,9 @@ impl Watcher {
                 at + 1
             ));
         };
-        let came_just_now = named_at.0 as usize > length_before;
+        let is_newly_appended = named_at.0 as usize > length_before;
         require!(
-            enough(members) || came_just_now && latest.next().is_some_and(|(_, before)| enough(before)),
+            enough(members) || is_newly_appended && latest.next().is_some_and(|(_, before)| enough(before)),
             "raft/durable-before-commit",
             [Server(number), Entry(Index(at as u64 + 1)), Disk],
             "durability: {} committed entry {} from term {}, although it is on the disks of only {} of the voters in \
@@ -176,7 +181,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// Records configurations of this server's log as committed: those after the first `known` entries and up to `to`.
+    /// Marks the configurations in this server's log as committed if their indexes are in `(known, to]`.
     pub(super) fn members_committed(&mut self, number: usize, known: usize, to: Index) {
         let mut before = self.committed_configurations.last().map(|(_, members)| std::sync::Arc::clone(members));
         let named = self.servers[number].configurations.iter();
@@ -206,8 +211,11 @@ impl Watcher {
         self.committed_configurations.last().map_or(Index(0), |(at, _)| *at)
     }
 
-    /// Returns all configurations that may be in force somewhere: the latest committed one, those of all servers
-    /// that may return, and one that an operator has named and no log may have yet.
+    /// Returns all configurations that may be active on some server:
+    ///
+    /// - the latest committed configuration;
+    /// - any newer configurations on servers that can still run;
+    /// - a forced configuration, which may not be in any log yet.
     pub(crate) fn all_in_force(&self) -> impl Iterator<Item = &Configuration> + '_ {
         let mine = self.servers.iter().filter(|server| !server.lost).filter_map(super::mirror::Server::in_force);
         let recent = mine.filter(|(at, _)| *at >= self.members_index()).map(|(_, members)| &**members);
@@ -215,7 +223,7 @@ impl Watcher {
         self.members().into_iter().chain(recent).chain(named)
     }
 
-    /// Returns whether a server's disk is lost.
+    /// Returns whether a server has lost its disk.
     pub(crate) fn is_lost(&self, number: usize) -> bool {
         self.servers[number].lost
     }

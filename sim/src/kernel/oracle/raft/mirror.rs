@@ -1,5 +1,5 @@
-//! The last observed state of one server: its log as terms and checksums, its configurations, and how much of the log
-//! is on its disk.
+//! The last observed state of one server. The state consists of the term and checksum of each log entry, the server's
+//! configurations, and how much of the log is on disk.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,11 +7,11 @@ use std::sync::Arc;
 use lictor_core::id::{Index, Term, WriteSeq};
 use lictor_core::raft::{Configuration, Entry, Payload, Position, Raft};
 
-/// Log entry as the watcher records it.
+/// A log entry, reduced to its term and a checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Mark {
     pub(crate) term: Term,
-    /// Checksum of the content.
+    /// The checksum of the entry's payload.
     pub(crate) sum: u64,
 }
 
@@ -28,12 +28,12 @@ impl Mark {
     }
 }
 
-/// Readable log of an agent, or what a disk holds of one.
+/// Read access to a raft log, either in an agent or on a disk.
 pub(crate) trait ReadLog {
-    /// Returns the position of the snapshot. Entries up to here cannot be read.
+    /// Returns the position of the snapshot. Entries up to this position cannot be read.
     fn base(&self) -> Position;
 
-    /// Returns the entry at an index after the base.
+    /// Returns the entry at `index`, which must be after the base.
     fn entry(&self, index: Index) -> Option<&Entry>;
 
     /// Returns the server's configuration and its index, or `None` if unknown.
@@ -54,59 +54,62 @@ impl ReadLog for Raft {
     }
 }
 
-/// Persisted raft state of a disk.
+/// The raft state that is stored on a disk.
 #[derive(Clone, Debug)]
 pub(crate) struct Persisted {
     pub(crate) term: Term,
-    /// Server that it voted for in this term.
+    /// The candidate that the server voted for in `term`.
     pub(crate) vote: Option<usize>,
     pub(crate) base: Position,
     pub(crate) entries: Vec<Entry>,
 }
 
-/// Configuration and its index.
-pub(super) type Named = (Index, Arc<Configuration>);
+/// A configuration and its log index.
+pub(super) type IndexedConfiguration = (Index, Arc<Configuration>);
 
-/// Last observed state of one server.
+/// The last observed state of one server.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Server {
     pub(super) alive: bool,
-    /// Whether its disk is lost: the server never returns, and its promises no longer count.
+    /// Whether the server has lost its disk. Such a server never restarts, and its votes and acknowledgements no longer
+    /// count.
     pub(super) lost: bool,
     pub(super) term: Term,
     pub(super) leads: bool,
     pub(super) commit: Index,
-    /// Complete log. Entries in the snapshot are as committed.
+    /// The complete log. Entries that the snapshot covers are copied from the committed log.
     pub(super) log: Vec<Mark>,
-    /// Index of the snapshot.
+    /// The last index that the snapshot covers.
     pub(super) base: Index,
-    /// Configurations in the log, in order.
-    pub(super) configurations: Vec<Named>,
-    /// Index up to which the log is on disk.
+    /// The configurations in the log, in order.
+    pub(super) configurations: Vec<IndexedConfiguration>,
+    /// The index up to which the log is on disk.
     pub(super) durable: Index,
-    /// Writes in flight to the disk, each with the log index that it makes durable.
+    /// The disk writes in flight. Each write is paired with the log index that it makes durable.
     pub(super) writes: VecDeque<(WriteSeq, Index)>,
-    /// Highest term of a promise that must survive a crash.
+    /// The highest term in which the server has voted or acknowledged entries. This term must survive a crash.
     pub(super) promised: Term,
-    /// Last vote that left the server, as term and candidate. It must survive a crash, too.
+    /// The term and candidate of the last vote that the server sent. This vote must survive a crash.
     pub(super) voted: Option<(Term, usize)>,
 }
 
 impl Server {
-    /// Returns the configuration in force: the latest one in the log.
-    pub(super) fn in_force(&self) -> Option<&Named> {
+    /// Returns the active configuration, which is the latest one in the log.
+    pub(super) fn in_force(&self) -> Option<&IndexedConfiguration> {
         self.configurations.last()
     }
 
-    /// Returns whether a disk holds the promises of this server: a later term, or the same one with the same vote.
-    pub(super) fn is_bound_by(&self, persisted: &Persisted) -> bool {
+    /// Returns whether `persisted` preserves this server's term and vote. This is true if `persisted` has a later term,
+    /// or the same term and vote.
+    pub(super) fn is_preserved_by(&self, persisted: &Persisted) -> bool {
         let same_vote = self.voted.is_none_or(|(term, candidate)| {
             term < persisted.term || term == persisted.term && persisted.vote == Some(candidate)
         });
         persisted.term >= self.promised && same_vote
     }
 
-    /// Returns whether this entry is on the disk, or was when the disk was lost.
+    /// Returns whether the disk has the entry `mark` at offset `at`. For a lost disk, uses the contents at the time of
+    /// the loss.
     pub(super) fn has_on_disk(&self, at: usize, mark: Mark) -> bool {
         self.log.get(at) == Some(&mark) && self.durable.0 as usize > at
     }
@@ -123,7 +126,7 @@ impl Server {
     }
 
     /// Replaces the log with a snapshot of committed entries.
-    pub(super) fn replace(&mut self, agreed: &[Mark], configurations: &[Named]) {
+    pub(super) fn replace(&mut self, agreed: &[Mark], configurations: &[IndexedConfiguration]) {
         let end = Index(agreed.len() as u64);
         self.log = agreed.to_vec();
         self.configurations = configurations.iter().filter(|(at, _)| *at <= end).cloned().collect();

@@ -1,23 +1,23 @@
-//! Raft's safety properties (thesis, figure 3.2), and the rules that they rest on. Checked after every step of every
-//! agent, at a cost that follows what changed:
+//! Checks raft's safety properties (thesis, figure 3.2) and the rules that they depend on. The checks run after every
+//! step of every agent, and their cost is proportional to what changed:
 //!
-//! - *Election safety*: a term has at most one leader; a server votes once in a term, even across crashes; a leader has
-//!   the votes of a majority of the voters in its own log.
+//! - *Election safety*: a term has at most one leader. A server votes at most once per term, even across crashes. A
+//!   leader has the votes of a majority of the voters in its latest configuration.
 //! - *Leader append-only*: a leader never truncates or rewrites its own log.
 //! - *Log matching*: an entry's index and term determine its content and the entry before it.
-//! - *Leader completeness*: a new leader has every entry that was committed in an earlier term. One that was held up may count
-//!   its votes when a later term has committed more.
-//! - *State machine safety*: no server commits an entry that contradicts what another one has committed, whatever
-//!   crashes.
-//! - *Snapshots*: compacted entries were committed, and a snapshot belongs to that history.
-//! - *Durability*: a committed entry is on the disks of a majority at all times, in a log or in a snapshot, even after
-//!   a crash; no server confirms what is not on its disk.
+//! - *Leader completeness*: a new leader has every entry that was committed in an earlier term. A delayed candidate may
+//!   win after a later term has committed more entries, and does not need those entries.
+//! - *State machine safety*: no two servers commit different entries at the same index, even across crashes.
+//! - *Snapshots*: only committed entries are compacted, and every snapshot matches the committed log.
+//! - *Durability*: a committed entry is always on the disks of a majority, in a log or a snapshot, even after a crash.
+//!   A server acknowledges only entries that are on its disk.
 //! - *Membership*: see [`members`].
-//! - *Commitment*: a leader commits only by an entry of its own term (thesis 3.6.2).
-//! - Terms and commit indexes never go back.
+//! - *Commitment*: a leader advances its commit index only to an entry of its own term (thesis 3.6.2).
+//! - Terms and commit indexes never decrease.
 //!
-//! The watcher mirrors each log as terms and checksums, and never asks one agent about another. It identifies servers
-//! by the numbers of their IDs: a host that lost its disk returns as another server.
+//! The watcher keeps a copy of each log, reduced to terms and checksums. It never relies on one agent's view of
+//! another. It identifies servers by the numbers in their IDs, so a host that loses its disk restarts as a different
+//! server.
 
 pub(crate) mod members;
 pub(crate) mod mirror;
@@ -34,37 +34,38 @@ use crate::kernel::host::server_of;
 use crate::stats::Members;
 use crate::{require, violation};
 use members::majority;
+use mirror::{IndexedConfiguration, Server};
 use mirror::{Mark, Persisted, ReadLog};
-use mirror::{Named, Server};
 
-/// All servers, and what is committed.
+/// The raft safety checker, which tracks the state of all servers and the committed log.
 #[derive(Debug)]
 pub(crate) struct Watcher {
     servers: Vec<Server>,
-    /// All entries ever seen at each index, with the term of the entry before.
+    /// For each index, all entries that have ever appeared there. Each entry is paired with the term of the preceding
+    /// entry.
     seen: Vec<Vec<(Mark, Term)>>,
     committed: Vec<Mark>,
-    /// Number of committed entries after the last commit of each term.
+    /// For each term, the length of the committed log after the term's last commit.
     committed_by_term: BTreeMap<Term, usize>,
-    committed_configurations: Vec<Named>,
-    /// Members that an operator has named to all servers.
+    committed_configurations: Vec<IndexedConfiguration>,
+    /// The configuration that an operator has forced on all servers.
     forced: Option<Configuration>,
-    /// Index of the latest committed configuration at that moment.
+    /// The index of the configuration that was last committed before `forced` was set.
     forced_after: Index,
     leaders: BTreeMap<Term, usize>,
-    /// Votes by term: voter and candidate.
+    /// The votes of each term, as a map from voter to candidate.
     votes: BTreeMap<Term, BTreeMap<usize, usize>>,
-    /// Committed membership changes.
+    /// The counts of committed membership changes.
     pub(crate) changes: Members,
-    /// Number of logs compacted behind a server's own snapshot.
+    /// The number of times that a server compacted its log after taking a snapshot.
     pub(crate) compactions: u64,
-    /// Number of logs replaced by another server's snapshot.
+    /// The number of times that a server replaced its log with another server's snapshot.
     pub(crate) installs: u64,
-    /// Number of elected leaders.
+    /// The number of leaders elected.
     pub(crate) elections: u64,
-    /// Number of leaders that took over with uncommitted entries.
+    /// The number of leaders that took over with uncommitted entries.
     pub(crate) inherited: u64,
-    /// Number of entries truncated from logs.
+    /// The number of entries truncated from logs.
     pub(crate) cut_off: u64,
 }
 
@@ -95,19 +96,19 @@ impl Watcher {
         self.servers.len() - 1
     }
 
-    /// Forgets a server, because a directed test starts its ID on another disk.
+    /// Resets a server's state. Directed tests use this method to start an existing ID on a different disk.
     pub(crate) fn reset(&mut self, number: usize) {
         self.servers[number] = Server::default();
     }
 
-    /// Records that a server's disk is lost, and the server with it.
+    /// Records that a server has lost its disk and will never restart.
     pub(crate) fn lose(&mut self, number: usize) -> CheckOutcome {
         let server = &mut self.servers[number];
         (server.alive, server.leads, server.lost) = (false, false, true);
         self.last_committed_is_durable()
     }
 
-    /// Records the members that the operator names to all servers.
+    /// Records a configuration that the operator forces on all servers.
     pub(crate) fn force(&mut self, members: Configuration) {
         (self.forced, self.forced_after) = (Some(members), self.members_index());
     }
@@ -117,7 +118,7 @@ impl Watcher {
         Index(self.committed.len() as u64)
     }
 
-    /// Records a server's start from its disk. Returns the indexes that became committed by it.
+    /// Records that a server has started from its disk. Returns the newly committed indexes.
     pub(crate) fn started(
         &mut self,
         number: usize,
@@ -153,13 +154,13 @@ impl Watcher {
         Ok(fresh)
     }
 
-    /// Records a server's stop, with what its disk holds now.
+    /// Records that a server has stopped. `persisted` is the state that remains on its disk.
     pub(crate) fn stopped(&mut self, number: usize, persisted: &Persisted) -> CheckOutcome {
         self.remember(number, persisted)?;
         self.last_committed_is_durable()
     }
 
-    /// Records that all servers have stopped at once, with what their disks hold now.
+    /// Records that all servers have stopped simultaneously. `persisted` holds the state that remains on their disks.
     pub(crate) fn all_stopped(&mut self, persisted: &[(usize, Persisted)]) -> CheckOutcome {
         for (number, persisted) in persisted {
             self.remember(*number, persisted)?;
@@ -173,7 +174,7 @@ impl Watcher {
         server.leads = false;
         server.writes.clear();
         require!(
-            server.is_bound_by(persisted),
+            server.is_preserved_by(persisted),
             "raft/promise-durable",
             [Server(number), Term(server.promised), Disk],
             "{} lost its term or vote in a crash: it had acknowledged term {} and {}, but its disk has term {} and {}",
@@ -197,19 +198,20 @@ impl Watcher {
         Ok(())
     }
 
-    /// Checks that a power loss now would leave everything on the disk that the server relies on.
+    /// Checks that a server would survive a power loss at this moment. All state that the server considers durable must
+    /// be on disk.
     pub(crate) fn check_power_loss(&self, number: usize, persisted: &Persisted) -> CheckOutcome {
         self.check_base(number, persisted.base)?;
         let server = &self.servers[number];
         let (durable, base) = (server.durable.0, persisted.base.index.0);
-        let there = match durable.checked_sub(base + 1) {
+        let is_on_disk = match durable.checked_sub(base + 1) {
             Some(place) => {
                 persisted.entries.get(place as usize).map(Mark::of) == server.log.get(durable as usize - 1).copied()
             }
             None => true,
         };
         require!(
-            there && server.is_bound_by(persisted),
+            is_on_disk && server.is_preserved_by(persisted),
             "raft/survives-power-loss",
             [Server(number), Disk, Snapshot],
             "{} considers its log durable up to index {durable} and its term {} durable, but after a power loss its \
@@ -223,7 +225,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// Checks one step of an agent. Returns the indexes that became committed by it.
+    /// Checks one step of an agent. Returns the newly committed indexes.
     pub(crate) fn stepped(
         &mut self,
         number: usize,
@@ -297,7 +299,7 @@ impl Watcher {
         self.check_commit(number, old_commit, commit, length_before)
     }
 
-    /// Checks that a snapshot's last entry is committed, with the same term.
+    /// Checks that a snapshot ends at a committed entry. Both the index and the term must match.
     fn check_base(&self, number: usize, base: Position) -> CheckOutcome {
         let Some(at) = base.index.0.checked_sub(1) else { return Ok(()) };
         let agreed = self.committed.get(at as usize);
@@ -315,7 +317,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// Follows the compaction of a log, or its replacement by another server's snapshot.
+    /// Updates the copy of a server's log after the server has compacted the log or installed a snapshot.
     fn follow_base(&mut self, number: usize, base: Position, led_before: bool) -> CheckOutcome {
         self.check_base(number, base)?;
         let server = &mut self.servers[number];
@@ -355,7 +357,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// Mirrors the changes of a log.
+    /// Checks the changes to a server's log, and applies them to the watcher's copy.
     fn follow_log(
         &mut self,
         number: usize,
@@ -365,7 +367,8 @@ impl Watcher {
     ) -> CheckOutcome {
         let server = &mut self.servers[number];
         let (length, base) = (status.last.index.0 as usize, server.base.0 as usize);
-        // Where terms agree, log matching implies that everything before agrees. That is checked when entries arrive.
+        // If the terms at an index match, log matching implies that all earlier entries match. That property is checked
+        // as entries are appended.
         let mut agreed = server.log.len().min(length);
         while agreed > base && log.entry(Index(agreed as u64)).is_none_or(|e| e.term != server.log[agreed - 1].term) {
             agreed -= 1;
@@ -425,12 +428,12 @@ impl Watcher {
         Ok(())
     }
 
-    /// Returns the latest term that anybody has led.
+    /// Returns the highest term that has had a leader.
     pub(crate) fn latest_term(&self) -> Term {
         self.leaders.last_key_value().map_or(Term(0), |(term, _)| *term)
     }
 
-    /// Returns whether a server has led this term or a later one.
+    /// Returns whether a server has been the leader in `term` or a later term.
     pub(crate) fn has_led_since(&self, server: usize, term: Term) -> bool {
         self.leaders.range(term..).any(|(_, leader)| *leader == server)
     }
@@ -471,7 +474,7 @@ impl Watcher {
         let voted = |voter: &usize| given.is_some_and(|votes| votes.get(voter) == Some(&number));
         let votes = members::voters(members).filter(voted).count();
         let needed = majority(members.voter_count());
-        // A single voter does not ask for votes.
+        // A sole voter does not request votes.
         require!(
             votes >= needed || members.voter_count() == 1 && members::voters(members).all(|voter| voter == number),
             "raft/elected-by-majority",
@@ -529,13 +532,13 @@ impl Watcher {
         Ok(fresh)
     }
 
-    /// Records a write in flight to a server's disk. It covers the log as it is now.
+    /// Records the start of a disk write that covers the server's current log.
     pub(crate) fn writing(&mut self, number: usize, seq: WriteSeq) {
         let server = &mut self.servers[number];
         server.writes.push_back((seq, Index(server.log.len() as u64)));
     }
 
-    /// Records that a server's disk has everything up to this write.
+    /// Records that all of a server's writes up to `seq` are durable.
     pub(crate) fn wrote(&mut self, number: usize, seq: WriteSeq) {
         let server = &mut self.servers[number];
         while let Some((_, covers)) = server.writes.pop_front_if(|(write, _)| *write <= seq) {
@@ -552,8 +555,8 @@ impl Watcher {
             MessageKind::Appended { matched } => {
                 let server = &mut self.servers[number];
                 server.promised = server.promised.max(message.term);
-                // The confirmation was true when the disk had the entries. They may be truncated since, if it is for an
-                // earlier leader.
+                // An acknowledgement for an earlier term is exempt, because the entries may have been truncated after
+                // they became durable.
                 require!(
                     matched <= server.durable || message.term < server.term,
                     "raft/durable-before-ack",
@@ -585,18 +588,18 @@ impl Watcher {
         }
     }
 
-    /// Checks at the end that the logs of all members are equal.
+    /// Checks that all members are running and have identical logs at the end of a run.
     pub(crate) fn all_agree(&self) -> CheckOutcome {
         let Some(members) = self.members() else {
             return Err(violation!("raft/members-known", [], "no raft configuration has been committed"));
         };
-        // An impostor may have been taken for a server. It must not stay.
-        let stranger = members.servers.keys().find(|id| server_of(**id) >= self.servers.len());
+        // An impostor may have been added as a server during the run, but must have been removed by now.
+        let unknown_server = members.servers.keys().find(|id| server_of(**id) >= self.servers.len());
         require!(
-            stranger.is_none(),
+            unknown_server.is_none(),
             "raft/members-are-servers",
             [],
-            "{stranger:?} is in the raft configuration but is not a server of this cluster"
+            "{unknown_server:?} is in the raft configuration but is not a server of this cluster"
         );
         let mut all = members.servers.keys().map(|id| server_of(*id));
         let Some(first) = all.next() else {

@@ -1,4 +1,4 @@
-//! Small violations by a server, each of which must be detected.
+//! Tests that the raft watcher detects minimal examples of each violation.
 
 use lictor_core::id::PeerId;
 use lictor_core::protocol::Protocol;
@@ -7,10 +7,10 @@ use lictor_core::raft::{Configuration, Entry, Message, Payload};
 use super::*;
 use crate::kernel::host::{address, peer};
 
-/// Log after a base, with the configuration that its server uses if that is to be checked.
-struct Of<'a>(Position, &'a [Entry], Option<(Index, Configuration)>);
+/// A test log: a base position, the entries after it, and optionally the configuration that the server claims to use.
+struct TestLog<'a>(Position, &'a [Entry], Option<(Index, Configuration)>);
 
-impl ReadLog for Of<'_> {
+impl ReadLog for TestLog<'_> {
     fn base(&self) -> Position {
         self.0
     }
@@ -24,8 +24,8 @@ impl ReadLog for Of<'_> {
     }
 }
 
-fn of(entries: &[Entry]) -> Of<'_> {
-    Of(Position::START, entries, None)
+fn of(entries: &[Entry]) -> TestLog<'_> {
+    TestLog(Position::START, entries, None)
 }
 
 fn at(index: u64, term: u64) -> Position {
@@ -36,7 +36,7 @@ fn members(of: impl IntoIterator<Item = usize>) -> Configuration {
     Configuration::new(of.into_iter().map(|n| (peer(n), address(n, 0))))
 }
 
-fn naming(index: u64, term: u64, of: impl IntoIterator<Item = usize>) -> Entry {
+fn configuration_entry(index: u64, term: u64, of: impl IntoIterator<Item = usize>) -> Entry {
     Entry { index: Index(index), term: Term(term), payload: Payload::Configuration(members(of)) }
 }
 
@@ -45,10 +45,10 @@ fn entry(index: u64, term: u64, text: &'static str) -> Entry {
     Entry { index: Index(index), term: Term(term), payload }
 }
 
-/// Returns a log that starts with three members, followed by commands of these terms.
+/// Returns a log that starts with a configuration of three servers. One command follows for each of the given terms.
 fn log(terms: &[u64]) -> Vec<Entry> {
     let commands = (2..).zip(terms).map(|(index, term)| entry(index, *term, "x"));
-    std::iter::once(naming(1, 1, 0..3)).chain(commands).collect()
+    std::iter::once(configuration_entry(1, 1, 0..3)).chain(commands).collect()
 }
 
 fn status(role: &'static str, term: u64, commit: u64, log: &[Entry]) -> Status {
@@ -84,7 +84,7 @@ fn persist(watcher: &mut Watcher, server: usize, seq: u64) {
     watcher.wrote(server, WriteSeq(seq));
 }
 
-/// Returns a watcher of three servers with only the first entry in their logs.
+/// Returns a watcher of three servers whose logs hold only the initial configuration.
 fn three() -> Watcher {
     let mut watcher = Watcher::new(3);
     let log = log(&[]);
@@ -95,8 +95,7 @@ fn three() -> Watcher {
     watcher
 }
 
-/// Returns a watcher of three servers. The first one leads term 2 with three committed entries, which the second one
-/// has, too.
+/// Returns a watcher of three servers. Server 0 leads term 2 and has committed three entries, which server 1 also has.
 fn led() -> Watcher {
     let mut watcher = three();
     watcher.voted(0, 0, Term(2)).unwrap();
@@ -178,7 +177,7 @@ fn leader_without_committed_entry_is_detected() {
 }
 
 #[test]
-fn late_leader_needs_no_entries_of_later_terms() {
+fn delayed_leader_does_not_need_entries_from_later_terms() {
     let mut watcher = three();
     for (term, leader) in [(Term(2), 2), (Term(3), 0)] {
         watcher.voted(leader, leader, term).unwrap();
@@ -215,7 +214,7 @@ fn different_committed_entries_are_detected() {
 }
 
 #[test]
-fn commit_by_entry_of_old_term_is_detected() {
+fn committing_old_term_entry_by_counting_is_detected() {
     let mut watcher = three();
     let log = log(&[2, 2]);
     watcher.stepped(1, &status("follower", 3, 0, &log), &of(&log)).unwrap();
@@ -228,7 +227,7 @@ fn commit_by_entry_of_old_term_is_detected() {
 #[test]
 fn commit_without_durable_majority_is_detected() {
     let mut watcher = three();
-    // Another server without a vote has everything on its disk.
+    // Add a non-voter that has every entry on its disk.
     watcher.join();
     watcher.voted(0, 0, Term(2)).unwrap();
     watcher.voted(1, 0, Term(2)).unwrap();
@@ -249,17 +248,17 @@ fn lost_committed_entry_is_detected() {
 }
 
 #[test]
-fn loss_of_two_disks_of_three_is_detected() {
+fn losing_both_copies_of_committed_entry_is_detected() {
     let mut watcher = led();
     watcher.lose(0).unwrap();
-    // The second server still has it, and without its vote nobody is elected.
+    // Server 1 still has the entry, and no leader can be elected without its vote.
     let log = log(&[2, 2]);
     watcher.stopped(1, &kept(2, Some(0), &log)).unwrap();
     detects(watcher.stopped(1, &kept(2, Some(0), &log[..2])), "durability");
 }
 
 #[test]
-fn confirmation_before_sync_is_detected() {
+fn acknowledgement_before_sync_is_detected() {
     let mut watcher = three();
     let log = log(&[2, 2]);
     watcher.stepped(1, &status("follower", 2, 0, &log), &of(&log)).unwrap();
@@ -285,27 +284,27 @@ fn different_final_logs_are_detected() {
 }
 
 #[test]
-fn compacted_log_is_followed() {
+fn log_compaction_is_mirrored() {
     let mut watcher = led();
     let log = log(&[2, 2]);
-    // The server's own snapshot: later entries stay.
-    watcher.stepped(0, &status("leader", 2, 3, &log), &Of(at(2, 2), &log[2..], None)).unwrap();
+    // A server's own snapshot keeps the later entries.
+    watcher.stepped(0, &status("leader", 2, 3, &log), &TestLog(at(2, 2), &log[2..], None)).unwrap();
     assert_eq!((watcher.compactions, watcher.installs), (1, 0));
     // A snapshot from another server replaces a shorter log.
     let at_end = Status { last: at(3, 2), ..status("follower", 2, 3, &[]) };
-    watcher.stepped(2, &at_end, &Of(at(3, 2), &[], Some((Index(1), members(0..3))))).unwrap();
+    watcher.stepped(2, &at_end, &TestLog(at(3, 2), &[], Some((Index(1), members(0..3))))).unwrap();
     assert_eq!((watcher.compactions, watcher.installs), (1, 1));
     let kept = Persisted { term: Term(2), vote: None, base: at(3, 2), entries: Vec::new() };
     watcher.stopped(2, &kept).unwrap();
-    watcher.started(2, &at_end, &Of(at(3, 2), &[], None)).unwrap();
+    watcher.started(2, &at_end, &TestLog(at(3, 2), &[], None)).unwrap();
     watcher.all_agree().unwrap_err();
 }
 
 #[test]
-fn snapshot_of_uncommitted_history_is_detected() {
-    let too_far = Of(at(4, 2), &[], None);
+fn snapshot_of_uncommitted_entries_is_detected() {
+    let too_far = TestLog(at(4, 2), &[], None);
     detects(led().stepped(2, &Status { last: at(4, 2), ..status("follower", 2, 4, &[]) }, &too_far), "but only 3");
-    let other = Of(at(3, 1), &[], None);
+    let other = TestLog(at(3, 1), &[], None);
     detects(led().stepped(2, &Status { last: at(3, 1), ..status("follower", 2, 3, &[]) }, &other), "is from term 2");
     detects(
         led().stopped(2, &Persisted { term: Term(2), vote: None, base: at(3, 1), entries: Vec::new() }),
@@ -317,20 +316,21 @@ fn snapshot_of_uncommitted_history_is_detected() {
 fn older_snapshot_over_newer_state_is_detected() {
     let mut watcher = led();
     let log = log(&[2, 2]);
-    watcher.stepped(1, &status("follower", 2, 3, &log), &Of(at(3, 2), &[], None)).unwrap();
-    let back = Of(at(2, 2), &log[2..], None);
+    watcher.stepped(1, &status("follower", 2, 3, &log), &TestLog(at(3, 2), &[], None)).unwrap();
+    let back = TestLog(at(2, 2), &log[2..], None);
     detects(watcher.stepped(1, &status("follower", 2, 3, &log), &back), "changed from 3 to 2");
 }
 
 #[test]
-fn lost_configuration_of_snapshot_is_detected() {
+fn configuration_missing_from_snapshot_is_detected() {
     let mut watcher = led();
     let at_end = Status { last: at(3, 2), ..status("follower", 2, 3, &[]) };
-    let forgets = Of(at(3, 2), &[], Some((Index(0), members([]))));
+    let forgets = TestLog(at(3, 2), &[], Some((Index(0), members([]))));
     detects(watcher.stepped(2, &at_end, &forgets), "uses the configuration from entry 0");
 }
 
-/// Appends an entry that changes the members to the log of the leader in [`led`], with this commit index.
+/// Appends a configuration entry to the leader's log, and checks the step with the given commit index. The watcher must
+/// come from [`led`].
 fn changes(watcher: &mut Watcher, by: Entry, commit: u64) -> Result<std::ops::Range<u64>, String> {
     let mut log = log(&[2, 2]);
     log.push(by);
@@ -338,16 +338,16 @@ fn changes(watcher: &mut Watcher, by: Entry, commit: u64) -> Result<std::ops::Ra
 }
 
 #[test]
-fn membership_changes_one_vote_at_a_time() {
-    changes(&mut led(), naming(4, 2, 0..4), 3).unwrap();
-    changes(&mut led(), naming(4, 2, 0..2), 3).unwrap();
-    detects(changes(&mut led(), naming(4, 2, 0..5), 3), "changes 2 voters at once");
-    detects(changes(&mut led(), naming(4, 2, [0, 1, 3]), 3), "changes 2 voters at once");
-    detects(changes(&mut led(), naming(4, 2, []), 3), "without voters");
+fn membership_changes_one_voter_at_a_time() {
+    changes(&mut led(), configuration_entry(4, 2, 0..4), 3).unwrap();
+    changes(&mut led(), configuration_entry(4, 2, 0..2), 3).unwrap();
+    detects(changes(&mut led(), configuration_entry(4, 2, 0..5), 3), "changes 2 voters at once");
+    detects(changes(&mut led(), configuration_entry(4, 2, [0, 1, 3]), 3), "changes 2 voters at once");
+    detects(changes(&mut led(), configuration_entry(4, 2, []), 3), "without voters");
 }
 
 #[test]
-fn members_that_an_operator_names_may_be_in_force_before_any_log_has_them() {
+fn forced_configuration_may_be_active_before_it_is_in_any_log() {
     let mut watcher = led();
     watcher.force(members([1]));
     assert!(watcher.all_in_force().any(|in_force| *in_force == members([1])));
@@ -357,9 +357,9 @@ fn members_that_an_operator_names_may_be_in_force_before_any_log_has_them() {
 fn overlapping_membership_changes_are_detected() {
     let mut watcher = led();
     let mut log = log(&[2, 2]);
-    log.push(naming(4, 2, 0..4));
+    log.push(configuration_entry(4, 2, 0..4));
     watcher.stepped(0, &status("leader", 2, 3, &log), &of(&log)).unwrap();
-    log.push(naming(5, 2, 0..5));
+    log.push(configuration_entry(5, 2, 0..5));
     detects(watcher.stepped(0, &status("leader", 2, 3, &log), &of(&log)), "(entry 4) was committed");
 }
 
@@ -370,7 +370,7 @@ fn membership_change_before_commit_in_term_is_detected() {
     watcher.voted(0, 1, Term(3)).unwrap();
     watcher.voted(1, 1, Term(3)).unwrap();
     watcher.stepped(1, &status("leader", 3, 3, &log), &of(&log)).unwrap();
-    log.push(naming(4, 3, 0..4));
+    log.push(configuration_entry(4, 3, 0..4));
     detects(
         watcher.stepped(1, &status("leader", 3, 3, &log), &of(&log)),
         "before committing an entry from its own term",

@@ -1,4 +1,4 @@
-//! Sessions that live too long, or not long enough.
+//! Tests the session model, and the detection of sessions that expire too early or too late.
 
 use std::sync::Arc;
 
@@ -75,7 +75,7 @@ fn registration_is_atomic() {
 }
 
 #[test]
-fn session_list_is_of_one_index() {
+fn session_list_must_match_a_single_index() {
     let mut sessions = Sessions::default();
     sessions.nodes.register(&registration(&[]));
     sessions.create(Index(2), &session(1, &[]));

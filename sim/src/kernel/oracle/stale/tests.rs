@@ -1,4 +1,4 @@
-//! Reads that violate consistency.
+//! Tests that inconsistent reads and writes are detected.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::kernel::history::value_of;
 
 const KEYS: [Bytes; 2] = [Bytes::from_static(b"a"), Bytes::from_static(b"b")];
 
-/// Returns a model in which `a` is written at 1 and 3, and `b` at 2 and deleted at 4.
+/// Returns a model in which `a` is written at indexes 1 and 3, and `b` is written at index 2 and deleted at index 4.
 fn model() -> Model {
     let mut model = Model::default();
     let put = |key: usize, op| kv::Command::Put {
@@ -81,7 +81,7 @@ fn outdated_default_read_is_detected() {
 }
 
 #[test]
-fn stale_reads_that_go_back_are_detected() {
+fn non_monotonic_stale_reads_are_detected() {
     let (model, mut reads) = (model(), Reads::new(1));
     let (old, new) = (found(1, vec![entry(0, 0, 1, 1)]), found(4, vec![entry(0, 2, 1, 3)]));
     let mut op = list(Consistency::Stale, 0);

@@ -1,4 +1,5 @@
-//! Hostile writes of nodes, services and checks: to the catalog, in transactions, and to agents.
+//! Generates hostile writes of nodes, services and checks, which are sent to the catalog, in transactions, and to
+//! agents.
 
 use std::sync::Arc;
 
@@ -19,7 +20,8 @@ impl Targets<'_> {
         Meta::from([("mark".to_owned(), self.mark.clone())])
     }
 
-    /// Returns a node with the mark. Now and then it has the ID of another node, which renames that one.
+    /// Returns a node whose metadata contains the request's unique marker. Occasionally, the node has the ID of another
+    /// node, so that the write renames the other node.
     fn changed_node(&mut self, node: Node) -> Node {
         let id = if self.rng.one_in(3) { self.node().id } else { node.id };
         Node { name: self.any_case(node.name), id, meta: self.meta(), ..node }
@@ -30,7 +32,8 @@ impl Targets<'_> {
         Service { node: node.to_owned(), id, name, meta: self.meta(), ..Service::default() }
     }
 
-    /// Returns a check of the node, of the service `own`, or of any other service. It may claim any service name.
+    /// Returns a check that belongs to the node, to the service `own`, or to another service. The check may claim any
+    /// service name.
     fn check(&mut self, node: &str, own: &str) -> Check {
         let name = self.check_id(node);
         let service_id = match self.rng.below(6) {
@@ -58,7 +61,7 @@ impl Targets<'_> {
             service.as_ref().map_or("", |service| if service.id.is_empty() { &service.name } else { &service.id });
         let mut checks = Vec::new();
         for _ in 0..self.rng.below(3) {
-            // A check may name another node than the registration does.
+            // A check may name a different node than its registration.
             let of = if self.rng.one_in(6) { self.node().name } else { node.name.clone() };
             let check = self.check(&of, own);
             checks.push(if of == node.name && self.rng.one_in(2) {
@@ -76,7 +79,8 @@ impl Targets<'_> {
     pub(super) fn deregistration(&mut self) -> catalog::Request {
         let mut node = self.any_node_name();
         if self.agents.contains(&node) {
-            // Agents and leaders deregister by the exact name, and the checker must tell their entries from this one.
+            // Agents and leaders deregister nodes by their exact name. An uppercase name lets the checker distinguish
+            // this log entry from theirs.
             node.make_ascii_uppercase();
         }
         let service_id = if self.rng.one_in(2) { self.service_id(&node) } else { String::new() };
@@ -84,7 +88,8 @@ impl Targets<'_> {
         catalog::Request::Deregister(Deregistration { node, service_id, check_id })
     }
 
-    /// Returns an operation of a transaction. A condition demands that the record is absent, or cannot hold.
+    /// Returns a catalog operation for a transaction. A CAS operation uses either index 0, which requires that the
+    /// record is absent, or an index that never matches.
     pub(super) fn catalog_op(&mut self) -> CatalogOp {
         use CatalogVerb::{Cas, Delete, DeleteCas, Get, Set};
 
@@ -94,7 +99,8 @@ impl Targets<'_> {
         let name = if writes { self.any_case(node.name.clone()) } else { self.any_node_name() };
         let record = match self.rng.below(5) {
             0 => {
-                // Earlier protocols leave the sessions of a node that is deleted by its ID, which the model does not follow.
+                // Older protocols keep the sessions of a node that is deleted by ID, and the model does not reproduce
+                // that.
                 let by_id = !writes && self.store.protocol() >= Protocol::V10 && self.rng.one_in(2);
                 let node = self.changed_node(node);
                 Record::Node(Arc::new(Node { name: if by_id { String::new() } else { name }, modify_index, ..node }))
@@ -127,7 +133,7 @@ impl Targets<'_> {
         })
     }
 
-    /// Returns a change of an agent's services and checks.
+    /// Returns a request that changes an agent's services or checks.
     pub(super) fn local_write(&mut self) -> agent::Request {
         let (enable, text) = (self.rng.one_in(2), LOCAL_MARK.to_owned());
         match self.rng.below(12) {

@@ -1,5 +1,5 @@
-//! Hostile requests for key history, change streams and recent activity. They are drawn only while the store has key history, so
-//! that they leave the random draws of other scenarios alone.
+//! Generates hostile requests for key history, change streams and recent activity. These requests are generated only
+//! while the store has key history, so that they do not affect the random choices of other scenarios.
 
 use bytes::Bytes;
 use lictor_core::api::changes::{self, Selection};
@@ -11,7 +11,7 @@ use super::targets::Targets;
 use crate::check::history::{HIDDEN_KEY, PREFIX};
 
 impl Targets<'_> {
-    /// Draws a request for a feature that Consul does not have.
+    /// Generates a request for a feature that Consul does not have.
     pub(super) fn extension(&mut self) -> Request {
         let read = ReadOptions { consistency: self.read().consistency, ..ReadOptions::default() };
         match self.rng.below(6) {
@@ -25,7 +25,7 @@ impl Targets<'_> {
         }
     }
 
-    /// Draws a request about the prefix that the model of key history follows.
+    /// Generates a key history request for the prefix that the history model tracks.
     fn history(&mut self, read: ReadOptions) -> history::Request {
         let prefix = Bytes::from(PREFIX);
         let scope = if self.rng.one_in(2) { Scope::Key(HIDDEN_KEY.into()) } else { Scope::Prefix(prefix.clone()) };

@@ -1,5 +1,6 @@
-//! A client that sends every kind of request with narrow, absent, revoked and expired tokens: to servers, to client agents
-//! and through other datacenters. [`AccessControl`](crate::check::access::AccessControl) judges the effects and replies.
+//! A hostile client that sends every kind of request with narrowly scoped, missing, revoked and expired tokens. The
+//! requests go to servers, to client agents and through other datacenters.
+//! [`AccessControl`](crate::check::access::AccessControl) checks the effects and replies.
 
 mod catalog;
 mod extensions;
@@ -28,26 +29,26 @@ use crate::stats::{Counts, counts};
 use crate::workload::Workload;
 use targets::Targets;
 
-/// Most calls that are open at the same time.
-const MOST_OPEN: usize = 12;
+/// The maximum number of open calls.
+const MAX_OPEN_CALLS: usize = 12;
 
-/// Timeout of a call. It is longer than any of them blocks.
+/// The timeout of a call, which exceeds the wait time of every blocking query.
 const TIMEOUT: Duration = Duration::from_secs(6);
 
 counts! {
-    /// Calls of the hostile client.
+    /// Counts of the hostile client's calls.
     Calls {
-        /// Calls.
+        /// Calls that were sent.
         sent: "hostile calls",
         /// Calls to client agents.
         at_clients: "at client agents",
-        /// Calls with a token that does not exist, or not any more.
+        /// Calls with a token that never existed or no longer exists.
         invalid: "with invalid tokens",
         /// Calls that succeeded.
         allowed: "allowed",
-        /// Calls that access control refused.
+        /// Calls that access control denied.
         refused: "refused",
-        /// Answers about a hidden object that were compared with those about an absent one.
+        /// Comparisons between the response for a hidden object and the response for a nonexistent object.
         compared: "comparisons of hidden and absent objects",
     }
 }
@@ -57,11 +58,12 @@ counts! {
 pub(super) struct Hostile {
     plan: AccessPlan,
     rng: Rng,
-    /// Decides which reads get a filter or `max_stale`.
+    /// The random number generator that decides which reads get a filter or `max_stale`.
     refinements: Rng,
-    /// Open calls, each with the other call of its pair if it has one.
+    /// The open calls. Some calls are sent in pairs so that their replies can be compared. For such a call, the value
+    /// is the other call of the pair.
     open: BTreeMap<CallId, Option<CallId>>,
-    /// Replies that wait for the other reply of their pair.
+    /// The first reply of each pair of calls. The reply is kept for comparison until the second reply arrives.
     halves: BTreeMap<CallId, Reply>,
     counts: Calls,
 }
@@ -84,7 +86,7 @@ impl Hostile {
             3 => secret(&format!("unknown-{}", self.rng.below(3))),
             4..13 => secret(&narrow_name(self.rng.below(NARROW.len() as u64) as usize)),
             _ => {
-                // Mostly a recent one, which may still be valid or cached.
+                // Usually pick a recent token, which may still be valid or cached.
                 let age = if self.rng.one_in(4) { self.rng.below(12) } else { self.rng.below(3) };
                 secret(&short_lived_name(world.record.shared.lock::<Board>().short_lived.saturating_sub(1 + age)))
             }
@@ -93,7 +95,7 @@ impl Hostile {
 
     fn send(&mut self, world: &mut World, host: usize, token: &str, request: Request) -> Option<CallId> {
         let config = &world.hosts[host].config;
-        // An agent of the earlier release has no route for newer requests.
+        // An agent of the previous release has no route for newer requests.
         if Protocol::needed_by(&request) > config.protocol || world.agent(host).is_none() {
             return None;
         }
@@ -104,10 +106,10 @@ impl Hostile {
         };
         self.counts.sent += 1;
         self.counts.at_clients += u64::from(!config.server);
-        // A write to an agent is never given up, so that the checker knows when it may take effect.
+        // Writes to an agent have no timeout, so that the checker knows when they may take effect.
         let has_timeout = !matches!(&request, Request::Agent(request) if !request.is_read());
-        let may_go_abroad = !is_about_agent(&request);
-        let ask = Ask::new(request).with_token(Some(token.to_owned())).by(number).hostile(may_go_abroad);
+        let may_use_remote = !is_about_agent(&request);
+        let ask = Ask::new(request).with_token(Some(token.to_owned())).by(number).hostile(may_use_remote);
         let id = world.ask(host, if has_timeout { ask.within(TIMEOUT) } else { ask })?;
         self.open.insert(id, None);
         Some(id)
@@ -116,7 +118,8 @@ impl Hostile {
     fn attack(&mut self, world: &mut World, host: usize) {
         let token = self.draw_token(world);
         let config = &world.hosts[host].config;
-        // Under the down policy `allow`, an outage lets everything succeed. The other workloads must survive that.
+        // With the down policy `allow`, every request succeeds during an outage, so avoid requests that would break the
+        // other workloads.
         let may_allow = self.plan.down_policy == DownPolicy::Allow;
         let spares_cluster = may_allow && !world.is_primary();
         let spares_agent = spares_cluster || may_allow && !config.server;
@@ -131,7 +134,8 @@ impl Hostile {
         self.send(world, host, &token, request);
     }
 
-    /// Asks the same about a hidden object and about an absent one, where no down policy can come between the two.
+    /// Sends the same request twice: once for a hidden object and once for a nonexistent object. Does nothing if the
+    /// down policy could make the responses differ.
     fn compare(&mut self, world: &mut World, host: usize) {
         let token = if self.rng.one_in(2) { String::new() } else { secret(OUTSIDER.name) };
         let [hidden, absent] = twins::draw(&mut self.rng);
@@ -151,7 +155,8 @@ impl Hostile {
     }
 }
 
-/// Adds a filter that selects every record to a read of the catalog, and sometimes `max_stale`. Access control must apply as without them.
+/// Extends a catalog read with a filter that matches every record, and sometimes with `max_stale`. These parameters
+/// must not change how access control applies.
 fn refine(rng: &mut Rng, request: Request) -> Request {
     let field = match &request {
         Request::Health(health::Request::Service { .. }) => "Node.Node",
@@ -184,7 +189,7 @@ impl Workload for Hostile {
         self.pause(world);
         let host = any_host(world, &mut self.rng);
         match self.rng.one_in(10) {
-            _ if self.open.len() >= MOST_OPEN => {}
+            _ if self.open.len() >= MAX_OPEN_CALLS => {}
             true => self.compare(world, host),
             false => self.attack(world, host),
         }

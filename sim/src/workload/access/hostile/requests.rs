@@ -1,4 +1,4 @@
-//! Hostile requests of every kind. A test fails if the API has a kind that is never drawn.
+//! Generates hostile requests of every kind. A test fails if the API has a kind of request that is never generated.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ use crate::workload::access::tenant::{OPEN_QUERY, SHOP};
 use crate::workload::access::tokens::{ROLE, accessor, change, secret};
 
 impl Targets<'_> {
-    /// Draws a request.
+    /// Generates a random request.
     pub(super) fn request(&mut self) -> Request {
         match self.rng.below(50) {
             0..4 => self.kv().into(),
@@ -97,7 +97,8 @@ impl Targets<'_> {
         let mut ops: Vec<Op> = (0..count)
             .map(|_| if self.rng.one_in(4) { self.kv_op().into() } else { self.catalog_op().into() })
             .collect();
-        // A deletion of a key has no room for the mark. Listing a tree needs no permission.
+        // A key deletion cannot carry the request's marker, so add a tree listing that carries the marker. Listing a
+        // tree needs no permission.
         if ops.iter().all(|op| op.on_key().is_some()) {
             ops.push(KvOp { verb: Verb::GetTree, key: self.mark.clone().into(), ..self.kv_op() }.into());
         }
@@ -121,7 +122,7 @@ impl Targets<'_> {
         }
     }
 
-    /// Returns a cached read. There are few different ones, so that the agent often has a copy.
+    /// Returns a cached read. Only a few distinct reads are generated, so that the agent often has a cache hit.
     fn cached(&mut self) -> cached::Request {
         let (read, name, filter) = (self.read(), self.one_of(&[TENANT, SHOP]), Filter::default());
         let agent = String::new();
@@ -275,7 +276,7 @@ impl Targets<'_> {
         }
     }
 
-    /// Returns a request of an operator that changes nothing if it is allowed.
+    /// Returns an operator request that changes nothing even if it is allowed.
     fn operator(&mut self) -> operator::Request {
         let read = self.read();
         match self.rng.below(8) {
@@ -297,7 +298,7 @@ impl Targets<'_> {
 
     fn exec(&mut self) -> exec::Request {
         let prefix = self.one_of(&["_rexec", "pay"]);
-        // Only the job of a session that exists could be disturbed.
+        // A request can disrupt a job only if it uses that job's session.
         let session = if self.spares_agent { self.session(false) } else { self.session(true) };
         let session = SessionId(session.parse().unwrap_or_default());
         match self.rng.below(3) {
@@ -343,14 +344,15 @@ mod tests {
 
     use super::*;
 
-    /// Returns the variants of the enum that `wrap` puts a name into. Serde lists them when it meets an unknown one.
+    /// Returns the variant names of an enum, which are taken from serde's error for an unknown variant. `wrap` must
+    /// build a JSON value that has the given variant name in place of the enum.
     fn variants(wrap: impl Fn(Value) -> Value) -> Vec<String> {
         let error = serde_json::from_value::<Request>(wrap(json!("?"))).unwrap_err().to_string();
         let listed = error.strip_prefix("unknown variant `?`").unwrap_or_default();
         listed.split('`').skip(1).step_by(2).map(str::to_owned).collect()
     }
 
-    /// Returns the name of a variant, and its content.
+    /// Returns the name and the content of a serialized enum variant.
     fn variant(value: &Value) -> (String, &Value) {
         match value.as_object().and_then(|fields| fields.iter().next()) {
             Some((name, content)) => (name.clone(), content),
@@ -359,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_request_is_drawn() {
+    fn every_kind_of_request_is_generated() {
         let mut missing = BTreeSet::new();
         for subject in variants(|name| name) {
             missing.extend(variants(|name| json!({ &subject: name })).iter().map(|kind| format!("{subject}::{kind}")));
@@ -369,7 +371,7 @@ mod tests {
             variants(|name| json!({ "Acl": { "Change": name } })).iter().map(|it| format!("Acl::Change::{it}")),
         );
         assert!(missing.contains("Kv::DeleteTree") && missing.contains("Acl::Change::Bootstrap"), "{missing:?}");
-        // The scenario `expiry` sends these, and reads with a narrow token.
+        // The `expiry` scenario covers these requests. That scenario also reads with a narrowly scoped token.
         missing.retain(|kind| !["Kv::PutWithTtl", "Kv::GetWithTtl", "Kv::Page"].contains(&kind.as_str()));
         let config = Config::new(PeerId::default(), "n1", "10.0.0.1:8300".parse().unwrap());
         let mut targets = Targets {

@@ -1,4 +1,5 @@
-//! The names that hostile requests use: the client's own, the tenant's, and those of whatever exists at the moment.
+//! Picks the names of the objects that hostile requests target. A target is an object of the hostile client, an object
+//! of the tenant, or any other existing object.
 
 use bytes::Bytes;
 use lictor_core::api::catalog::Node;
@@ -15,7 +16,7 @@ use crate::plan::KEYS;
 use crate::workload::access::tenant::{NODE_CHECK, SHOP, SHOP_CHECK, external_node};
 use crate::workload::access::{EXTERNAL, TENANT};
 
-/// What one request is drawn from.
+/// The context for generating one hostile request.
 #[derive(Debug)]
 pub(super) struct Targets<'a> {
     pub(super) rng: &'a mut Rng,
@@ -23,15 +24,15 @@ pub(super) struct Targets<'a> {
     pub(super) store: Store,
     /// The names of all agents.
     pub(super) agents: Vec<String>,
-    /// The configuration of the agent that is asked.
+    /// The configuration of the agent that receives the request.
     pub(super) config: &'a Config,
-    /// The text by which the checker recognizes the request's log entry.
+    /// A unique marker for the request. The checker uses the marker to recognize the request's log entry.
     pub(super) mark: String,
-    /// The caller's secret.
+    /// The secret of the caller's token.
     pub(super) token: &'a str,
-    /// Whether the request must not harm the objects of other workloads even if it succeeds.
+    /// Whether the request must be harmless to the objects of other workloads, even if the request succeeds.
     pub(super) spares_cluster: bool,
-    /// Whether the request must not harm the agent even if it succeeds.
+    /// Whether the request must be harmless to the agent, even if the request succeeds.
     pub(super) spares_agent: bool,
 }
 
@@ -40,12 +41,12 @@ impl Targets<'_> {
         (*self.rng.pick(names)).to_owned()
     }
 
-    /// Returns a name, now and then in capital letters.
+    /// Returns the name, occasionally converted to uppercase.
     pub(super) fn any_case(&mut self, name: String) -> String {
         if self.rng.one_in(6) { name.to_uppercase() } else { name }
     }
 
-    /// Returns one of the existing names or one of the fixed ones.
+    /// Picks a name from either `existing` or `fixed`.
     fn existing_or(&mut self, existing: &[String], fixed: &[&str]) -> String {
         if existing.is_empty() || self.rng.one_in(2) { self.one_of(fixed) } else { self.rng.pick(existing).clone() }
     }
@@ -77,7 +78,7 @@ impl Targets<'_> {
         }
     }
 
-    /// Returns the node of an agent or an external one, as the catalog has it if it does.
+    /// Picks an agent's node or an external node. Returns the catalog's record if the node is registered.
     pub(super) fn node(&mut self) -> Node {
         if self.rng.one_in(3) && !self.spares_cluster {
             let name: &String = self.rng.pick(&self.agents);
@@ -89,7 +90,7 @@ impl Targets<'_> {
         self.store.node(&node.name).map_or(node, |stored| Node::clone(stored))
     }
 
-    /// Returns the name of any node, those of other workloads included.
+    /// Picks the name of any node, including the nodes of other workloads.
     pub(super) fn any_node_name(&mut self) -> String {
         let all: Vec<String> = self.store.nodes().map(|node| node.name.clone()).collect();
         let name = match all.is_empty() || self.spares_cluster || !self.rng.one_in(3) {
@@ -110,7 +111,7 @@ impl Targets<'_> {
         self.any_case(name)
     }
 
-    /// Returns the ID of a service on a node. An empty ID stands for the service's name.
+    /// Picks a service ID on a node. An empty ID defaults to the service's name.
     pub(super) fn service_id(&mut self, node: &str) -> String {
         let existing: Vec<String> = self.store.services_of(node).map(|service| service.id.clone()).collect();
         let id = self.existing_or(&existing, &["", "shop-1", "shop-1", TENANT]);
@@ -123,7 +124,8 @@ impl Targets<'_> {
         self.any_case(id)
     }
 
-    /// Returns the ID of a service at an agent. The services of other workloads come and go, so their IDs may be free.
+    /// Picks the ID of a service on an agent. Never picks a service ID of another workload, because that workload may
+    /// need the ID again even if it is currently unused.
     pub(super) fn local_service_id(&mut self) -> String {
         let id = self.one_of(&["shop-1", "shop-1", SHOP, TENANT]);
         self.any_case(id)
@@ -135,7 +137,7 @@ impl Targets<'_> {
         self.any_case(id)
     }
 
-    /// Returns the ID of a session: of an external node, or with `foreign` of any workload.
+    /// Picks the ID of a session on an external node. If `foreign` is true, the session may belong to any workload.
     pub(super) fn session(&mut self, foreign: bool) -> String {
         let sessions = self
             .store

@@ -1,5 +1,5 @@
-//! Pairs of requests that differ only in a name: one names an object of the tenant, and the other names nothing. A token
-//! that may read neither must get the same answer to both.
+//! Generates pairs of requests that differ only in a name. One request names an object of the tenant, and the other
+//! names a nonexistent object. If a token may not read either name, both requests must get the same response.
 
 use std::sync::Arc;
 
@@ -14,10 +14,10 @@ use crate::kernel::rng::RngExt as _;
 use crate::require;
 use crate::workload::access::{EXTERNAL, TENANT};
 
-/// The name that no object has.
+/// A name that no object has.
 const ABSENT: &str = "payback";
 
-/// Draws the request about the hidden object, and that about the absent one.
+/// Generates a pair of requests: one for the hidden object and one for the nonexistent object.
 pub(super) fn draw(rng: &mut Rng) -> [Request; 2] {
     let seed = rng.u64();
     [TENANT, ABSENT].map(|name| about(&mut Rng::seeded(seed), name))
@@ -27,7 +27,7 @@ fn about(rng: &mut Rng, name: &str) -> Request {
     let (read, filter, name) = (ReadOptions::default(), Filter::default(), name.to_owned());
     let (key, node, check) =
         (Bytes::from(format!("pay/{name}")), format!("{EXTERNAL}{name}"), format!("service:{name}"));
-    // The node of a service or check either exists or is the absent one.
+    // The node of a service or check is usually the tenant's node, and otherwise the node that is derived from `name`.
     let parent = if rng.one_in(3) { node.clone() } else { format!("{EXTERNAL}{TENANT}") };
     let txn = |op: Op| txn::Request { ops: vec![op], read: ReadOptions::default() }.into();
     let deregister =
@@ -63,20 +63,21 @@ fn about(rng: &mut Rng, name: &str) -> Request {
     }
 }
 
-/// Compares the two replies of a pair. Returns false if one of them says nothing about the object.
+/// Checks that the two replies of a pair are equal. Returns false if they cannot be compared, because one of them is a
+/// transient error.
 pub(super) fn compare(request: &Request, first: Reply, second: Reply) -> Result<bool, String> {
     let (Some(first), Some(second)) = (without_names(first), without_names(second)) else { return Ok(false) };
     require!(
         first == second,
         "access/hidden-equals-absent",
         [],
-        "the response for an object hidden by ACLs differs from the response for a nonexistent object: {first} and \
-         {second}\n    request: {request:?}"
+        "the response for an object hidden by ACLs ({first}) differs from the response for a nonexistent object \
+         ({second})\n    request: {request:?}"
     );
     Ok(true)
 }
 
-/// Returns a reply as text without its metadata and the two names, unless it depends on the moment.
+/// Formats a reply without its metadata and the two object names. Returns `None` for errors that depend on timing.
 fn without_names(mut reply: Reply) -> Option<String> {
     match &mut reply {
         Ok(Response::Txn(outcome)) => outcome.read = None,

@@ -1,4 +1,4 @@
-//! The catalog and its health.
+//! Models catalog and health requests for one user.
 
 use std::sync::Arc;
 
@@ -57,13 +57,13 @@ impl Belongings {
         }
     }
 
-    /// Returns a check as it is read: with the tags of its service.
+    /// Returns a check with the tags of its service filled in, as a read returns it.
     fn with_tags(&self, check: &Arc<Check>) -> Arc<Check> {
         let tags = self.services.get(&check.service_id).and_then(|service| service.tags.clone());
         Arc::new(Check { service_tags: tags.unwrap_or_default(), ..Check::clone(check) })
     }
 
-    /// Returns the instances of a service, each with its own checks and those of the node.
+    /// Returns the instances of a service. Each instance includes its own checks and the node's checks.
     pub(super) fn health_of(&self, name: &str, tag: Option<&str>) -> Vec<health::Instance> {
         let found = self.instances(|service| is_one_of(service, name, tag)).into_iter();
         let with_checks = found.map(|Instance { node, service }| {
@@ -80,7 +80,8 @@ impl Belongings {
         wanted.map(|service| Instance { node: Arc::clone(node), service: Arc::clone(service) }).collect()
     }
 
-    /// Applies a registration. What has not changed keeps its indexes, but for the node, which changes with all that is on it.
+    /// Applies a registration. Unchanged rows keep their indexes. The exception is the node, whose modify index also
+    /// advances when one of its services or checks changes.
     fn register(&mut self, number: Index, what: &Registration) -> Result<(), Error> {
         let before = self.clone();
         self.set_node(number, &what.node);
@@ -156,7 +157,7 @@ impl Belongings {
         Ok(())
     }
 
-    /// Returns a record as it is.
+    /// Returns the stored version of a record, or `None` if it does not exist.
     pub(super) fn record(&self, record: &Record) -> Option<Record> {
         match record {
             Record::Node(_) => self.node.clone().map(Record::Node),

@@ -1,4 +1,4 @@
-//! Keys, and transactions on them and on the catalog.
+//! Models KV requests, and transactions on keys and on the catalog, for one user.
 
 use std::sync::Arc;
 
@@ -49,7 +49,8 @@ impl Belongings {
         may
     }
 
-    /// Returns whether the put took place. Sessions must exist.
+    /// Applies a put, and returns whether it succeeded. Fails if the put acquires a lock with a session that does not
+    /// exist.
     fn put(&mut self, number: Index, what: (&Key, &Bytes, u64), mode: &PutMode) -> Result<bool, Error> {
         let (key, value, flags) = what;
         let known = self.keys.get(key);
@@ -77,7 +78,7 @@ impl Belongings {
         Ok(true)
     }
 
-    /// Carries out a transaction. Of faults, only the positions are told.
+    /// Applies a transaction. Errors contain only the position of the failed operation, without a message.
     pub(super) fn txn(&mut self, number: Index, ops: &[Op]) -> Response {
         let mut outcome = Outcome::default();
         for (position, op) in ops.iter().enumerate() {
@@ -120,7 +121,7 @@ impl Belongings {
             Verb::Cas => PutMode::Cas(*index),
             Verb::Lock => PutMode::Acquire(session.clone()),
             Verb::Unlock => PutMode::Release(session.clone()),
-            // This workload does not draw `get-or-empty`.
+            // This workload never sends `get-or-empty`.
             Verb::Unknown(_) | Verb::GetOrEmpty => return None,
         };
         let is_done = self.put(number, (key, value, *flags), &mode) == Ok(true);
@@ -141,7 +142,7 @@ impl Belongings {
     }
 }
 
-/// Returns the text that stands for the holder of a lock.
+/// Returns the session ID of a lock's holder, or an empty string if there is no holder.
 fn named(holder: Option<SessionId>) -> String {
     holder.map(|holder| holder.to_string()).unwrap_or_default()
 }
@@ -154,7 +155,7 @@ fn without_value(entry: &Entry) -> OpResult {
     OpResult::Kv { entry: Arc::new(Entry { value: Bytes::new(), ..entry.clone() }), with_value: false }
 }
 
-/// Returns a key up to the first separator that follows the prefix.
+/// Truncates a key after a separator. Uses the first separator that follows the prefix.
 fn folded(key: &Key, prefix: usize, separator: &Bytes) -> Key {
     let rest = &key[prefix..];
     let found = rest.windows(separator.len().max(1)).position(|part| part == &separator[..]);

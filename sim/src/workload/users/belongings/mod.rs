@@ -1,5 +1,5 @@
-//! A simple model of the API for one user: what belongs to it, and how each request about that is answered. Where the API
-//! has an index, the model has the number of the user's request that made the change.
+//! A simple model of the API for one user. The model holds the user's data and computes the reply to each request. The
+//! model numbers the user's requests, and uses these numbers in place of log indexes.
 
 mod catalog;
 mod keys;
@@ -19,8 +19,7 @@ use uuid::Uuid;
 
 pub(super) use queries::FULL_NAME;
 
-/// What belongs to a user: a node of the catalog with its services and checks, sessions of that node, prepared queries and
-/// keys.
+/// A user's data: a catalog node with its services, checks and sessions, and the user's prepared queries and keys.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Belongings {
     node: Option<Arc<Node>>,
@@ -32,8 +31,9 @@ pub(super) struct Belongings {
 }
 
 impl Belongings {
-    /// Carries out the request with this number, and returns the reply. `fresh` is the ID of what it creates, if anything.
-    pub(super) fn carry_out(&mut self, number: Index, request: &Request, fresh: Uuid) -> Reply {
+    /// Applies the request with this number, and returns the reply. `fresh` is the ID to use if the request creates an
+    /// object.
+    pub(super) fn apply(&mut self, number: Index, request: &Request, fresh: Uuid) -> Reply {
         let mut next = self.clone();
         let reply = next.answer(number, request, fresh)?;
         let is_done = !matches!(&reply, Response::Txn(outcome) if !outcome.faults.is_empty());
@@ -56,7 +56,7 @@ impl Belongings {
         }
     }
 
-    /// Returns the sessions, in which order does not matter.
+    /// Returns the IDs of the sessions, in no particular order.
     pub(super) fn sessions(&self) -> impl Iterator<Item = SessionId> {
         self.sessions.keys().copied()
     }
@@ -66,12 +66,13 @@ impl Belongings {
         self.queries.keys().copied()
     }
 
-    /// Returns the request that last wrote a key; 0 if there is none.
+    /// Returns the number of the request that last wrote a key, or 0 if the key does not exist.
     pub(super) fn written(&self, key: &Key) -> Index {
         self.keys.get(key).map_or(Index(0), |entry| entry.modify_index)
     }
 
-    /// Ends the sessions whose node or whose checks are gone, or whose checks are critical.
+    /// Ends every session that has become invalid. A session is invalid if its node is missing, or if one of its checks
+    /// is missing or critical.
     fn end_invalid_sessions(&mut self, number: Index) {
         let ids: Vec<SessionId> = self.sessions().collect();
         for id in ids {
@@ -81,7 +82,7 @@ impl Belongings {
         }
     }
 
-    /// Returns why a session cannot be.
+    /// Checks that a session's node and checks exist, and that none of the checks is critical.
     fn supports(&self, session: &Session) -> Result<(), Error> {
         if self.node.is_none() {
             return Err(Error::MissingNodeRegistration);
@@ -93,7 +94,7 @@ impl Belongings {
         })
     }
 
-    /// Ends a session, with the queries that are tied to it. Its keys are released or deleted.
+    /// Ends a session and deletes the queries that are tied to it. The session's keys are released or deleted.
     fn end_session(&mut self, number: Index, id: SessionId) {
         let Some(session) = self.sessions.remove(&id) else { return };
         self.queries.retain(|_, query| query.session != id.to_string());
@@ -107,7 +108,7 @@ impl Belongings {
     }
 }
 
-/// Returns the result of a read.
+/// Wraps a value in a read result with default metadata.
 fn read<T>(value: T) -> Read<T> {
     Read { meta: ReadMeta::default(), value }
 }

@@ -1,4 +1,4 @@
-//! Sessions, and prepared queries.
+//! Models session and prepared query requests for one user.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::{Belongings, read};
 
-/// What stands for the name that was asked for, in a template.
+/// The template variable that expands to the requested name.
 pub(in crate::workload::users) const FULL_NAME: &str = "${name.full}";
 
 impl Belongings {
@@ -85,7 +85,8 @@ impl Belongings {
         Ok(())
     }
 
-    /// Finds the instances for a name: by the query of that name, or else by the template with the longest fitting name.
+    /// Executes the query called `name`. If there is no such query, executes a template instead. The chosen template is
+    /// the one whose name is the longest prefix of `name`.
     fn execute(&self, name: &str) -> Result<ExecutedQuery, Error> {
         let named = self.queries.values().find(|query| query.name == name);
         let fits = |query: &&Arc<Query>| query.is_template() && name.starts_with(&query.name);

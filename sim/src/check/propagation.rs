@@ -1,6 +1,8 @@
-//! News in a calm cluster: whatever one agent learns of the pool, all others know soon, and what is registered with an agent is soon in
-//! the catalog. Both come about in the end even if the quick way is broken, as agents compare all that they know now and then; so only time
-//! tells. What an agent says of its own progress does not count.
+//! Checks that updates propagate quickly in a fault-free cluster.
+//!
+//! Once one agent observes a membership change, that change must soon reach all other agents. An agent's registrations
+//! must soon reach the catalog. This checker measures the time taken, because periodic full syncs eventually deliver
+//! both kinds of update even if the fast path is broken. The checker does not trust an agent's own sync status.
 
 use std::collections::BTreeMap;
 
@@ -22,55 +24,59 @@ use crate::kernel::{OpenCall, World};
 use crate::plan::Plan;
 use crate::{require, violation};
 
-/// Number of gossip intervals after which all members know what one knows.
+/// The deadline for an update to reach all members, in gossip intervals.
 const GOSSIP_ROUNDS: u32 = 20;
 
-/// Number of agents that may be late, whatever share of all they are.
-const MOST_LATE: usize = 4;
+/// The minimum number of late updates needed to fail the check. A smaller number is always tolerated, even if it is a
+/// large share of all updates.
+const LATE_THRESHOLD: usize = 4;
 
-/// Longest time after which the catalog has a change of an agent's registrations.
+/// Maximum time for a change of an agent's registrations to reach the catalog.
 const REGISTRATION: Duration = Duration::from_secs(2);
 
-/// Watches how fast news spreads, if little goes wrong.
+/// A checker for how quickly updates propagate when there are few faults.
 #[derive(Debug)]
-pub(crate) struct News {
-    /// Whether only agents that come and go disturb the pool, one after the other.
+pub(crate) struct Propagation {
+    /// Whether the gossip pool is calm. In a calm pool, the only faults are agents that leave and return, one at a
+    /// time.
     has_calm_pool: bool,
-    /// Whether agents register what they run, and nothing goes wrong.
+    /// Whether registrations are checked. This requires that the plan has no faults and that agents sync their
+    /// registrations to the catalog.
     registers: bool,
-    /// What each host must learn of a member, and until when.
-    expected: BTreeMap<(usize, String), (Fate, Instant)>,
-    /// How much was expected in time, and how often it came late or not at all.
-    judged: usize,
+    /// The membership changes that hosts have yet to learn about, keyed by host and member name. Each change has a
+    /// deadline.
+    expected: BTreeMap<(usize, String), (MemberChange, Instant)>,
+    /// Number of expected updates that have been checked. `late` counts those that missed their deadline.
+    checked: usize,
     late: usize,
-    /// What is registered with each agent, and since when it is that.
+    /// Each agent's current registrations and the time at which they last changed.
     registered: BTreeMap<usize, (String, Instant)>,
 }
 
-/// What became of a member.
+/// A change in a member's status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum MemberChange {
     Joined,
     Gone,
 }
 
-impl News {
+impl Propagation {
     pub(super) fn new(plan: &Plan) -> Self {
         let is_lossless = plan.network.loss_ppm + plan.network.damage_ppm == 0;
         Self {
             has_calm_pool: is_lossless && plan.pool.is_some() && Severity::has_departures_only(&plan.faults),
-            // An agent whose token did not exist yet retries only with its next comparison.
+            // If an agent's token does not exist yet, the agent retries only at its next full sync.
             registers: plan.is_flawless()
                 && !plan.has_access_control()
                 && plan.pool.as_ref().is_some_and(|pool| pool.sync_ms > 0),
             expected: BTreeMap::new(),
-            judged: 0,
+            checked: 0,
             late: 0,
             registered: BTreeMap::new(),
         }
     }
 
-    /// Returns for how long an agent's registrations have been what they are.
+    /// Returns how long an agent's registrations have been unchanged.
     fn unchanged_for(&mut self, host: usize, agent: &Agent, now: Instant) -> Duration {
         let is = registered(agent);
         let (known, since) = self.registered.entry(host).or_insert_with(|| (is.clone(), now));
@@ -80,26 +86,27 @@ impl News {
         now.since(*since)
     }
 
-    /// Checks that news does not come late as a rule. Gossip misses an agent now and then.
+    /// Checks that most updates arrive in time. A few may be late, because gossip occasionally misses an agent.
     fn check_pool(&mut self, world: &World) -> CheckOutcome {
         let overdue = self.expected.extract_if(.., |_, (_, until)| *until < world.now());
         for ((host, name), (fate, _)) in overdue {
             let Some(agent) = world.agent(host) else { continue };
             let status = agent.gossip().member(&name).map(lictor_core::gossip::Member::status);
             let knows = match fate {
-                Fate::Joined => status.is_some(),
-                Fate::Gone => status.is_none_or(|status| !status.is_live()),
+                MemberChange::Joined => status.is_some(),
+                MemberChange::Gone => status.is_none_or(|status| !status.is_live()),
             };
-            self.judged += 1;
+            self.checked += 1;
             self.late += usize::from(!knows);
             require!(
-                self.late < MOST_LATE || self.late * 4 <= self.judged,
+                self.late < LATE_THRESHOLD || self.late * 4 <= self.checked,
                 "gossip/spreads-in-time",
                 [Host(host)],
                 "gossip spreads too slowly: {} of {} agents learned of a membership change more than {GOSSIP_ROUNDS} \
-                 gossip intervals after other agents. Most recently, {host} still listed {name} as {status:?}",
+                 gossip intervals later than other agents did. In the latest case, {host} still listed {name} as \
+                 {status:?}",
                 self.late,
-                self.judged,
+                self.checked,
                 host = event_log::name(host)
             );
         }
@@ -107,26 +114,28 @@ impl News {
     }
 }
 
-impl Checker for News {
-    /// Forgets what was expected of an earlier run, which knew others.
+impl Checker for Propagation {
+    /// Discards the expected updates for a restarted agent, because the agent's previous process had a different member
+    /// list.
     fn handle_start(&mut self, _: &mut World, host: usize) -> CheckOutcome {
         self.expected.retain(|(about, _), _| *about != host);
         Ok(())
     }
 
-    /// Records what an agent learns. Whoever it knows, and who knows it, learns it, too.
+    /// Records a membership change that an agent has observed. Every other agent is then expected to learn of the
+    /// change, provided that the two agents see each other as alive.
     fn handle_notice(&mut self, world: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
         if !self.has_calm_pool {
             return Ok(());
         }
         let (name, fate) = match notice {
-            Notice::Pool(PoolEvent::Joined { name, .. }) => (name, Fate::Joined),
-            Notice::Pool(PoolEvent::Failed { name, .. } | PoolEvent::Left { name, .. }) => (name, Fate::Gone),
+            Notice::Pool(PoolEvent::Joined { name, .. }) => (name, MemberChange::Joined),
+            Notice::Pool(PoolEvent::Failed { name, .. } | PoolEvent::Left { name, .. }) => (name, MemberChange::Gone),
             _ => return Ok(()),
         };
-        self.judged += usize::from(self.expected.remove(&(host, name.clone())).is_some());
+        self.checked += usize::from(self.expected.remove(&(host, name.clone())).is_some());
         self.check_pool(world)?;
-        // It may come and go again.
+        // A member can join and leave repeatedly, so drop any expectation of the opposite change.
         self.expected.retain(|(_, about), (earlier, _)| about != name || *earlier == fate);
         let Some(here) = world.agent(host).map(Agent::gossip) else { return Ok(()) };
         let until = world.now() + world.hosts[host].config.gossip.options.gossip_interval * GOSSIP_ROUNDS;
@@ -142,7 +151,8 @@ impl Checker for News {
         Ok(())
     }
 
-    /// Looks at the registrations before a call changes them: it may take back a change that no other look has seen.
+    /// Samples the registrations before a call changes them. Otherwise the call could revert an earlier change before
+    /// the checker has seen it.
     fn handle_call(&mut self, world: &mut World, _: CallId, open: &OpenCall) -> CheckOutcome {
         let may_change = matches!(&open.call.request, Request::Agent(request) if !request.is_read());
         if let Some(agent) = world.agent(open.host).filter(|_| may_change && self.registered.contains_key(&open.host)) {
@@ -172,13 +182,15 @@ impl Checker for News {
     }
 }
 
-/// Returns all that the catalog should have of an agent's registrations at once.
+/// Returns a summary of an agent's registrations. The summary covers only the parts that must reach the catalog
+/// promptly.
 fn registered(agent: &Agent) -> String {
     let checks = agent.local().checks().map(|check| (&check.id, &check.status, &check.service_id));
     format!("{:?} {:?}", services(agent.local().services()), checks.collect::<Vec<_>>())
 }
 
-/// Returns what services are. The catalog may have tags of its own, which their agent learns later.
+/// Returns the name, port and tags of each service. Tags are omitted if the catalog is allowed to override them,
+/// because the agent learns of such overrides only later.
 fn services<'a>(all: impl Iterator<Item = &'a Service>) -> BTreeMap<&'a str, (&'a str, i64, Option<&'a Vec<String>>)> {
     let tags =
         |service: &'a Service| service.tags.as_ref().filter(|tags| !service.enable_tag_override && !tags.is_empty());

@@ -1,5 +1,5 @@
-//! What one datacenter sends to others, and what comes from them. Each datacenter is a [`World`] of its own; `wan.rs` in the
-//! crate's root has the network between them.
+//! One datacenter's traffic to and from other datacenters. Each datacenter is a separate [`World`], and `wan.rs` in the
+//! crate root provides the network between them.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -25,68 +25,70 @@ use crate::event_log::Kind;
 pub(crate) use crate::event_log::datacenter_name;
 use crate::event_log::name;
 
-/// Time after which the servers of all datacenters must see each other, once all faults have ended.
+/// The time limit for the WAN pool to converge after all faults have ended. By then, the servers of all datacenters
+/// must see each other.
 pub(crate) const TIME_TO_MEET: Duration = Duration::from_secs(400);
 
-/// Numbers of the calls that clients of other datacenters make here begin after this.
-const GUESTS: u64 = 1 << 48;
+/// The offset for the IDs of remote calls. Every call from another datacenter gets an ID above this value.
+const REMOTE_CALL_BASE: u64 = 1 << 48;
 
-/// Time after which a server learns that nobody takes a stream.
+/// The delay until a server learns that its WAN gossip stream could not be delivered.
 pub(crate) const REFUSED_AFTER: Duration = Duration::from_secs(1);
 
-/// Something on its way between datacenters.
+/// A message in transit between datacenters.
 #[derive(Clone, Debug)]
 pub(crate) enum Parcel {
-    /// Gossip among the servers of all datacenters, from a run of a host's agent.
+    /// WAN gossip. `sender` is the sending host and its process generation.
     Gossip { from: SocketAddr, sender: (usize, u64), transmit: Transmit },
-    /// A stream of that gossip that nobody has taken, back to its sender.
+    /// A notification that tells the sender that its WAN gossip stream could not be delivered.
     Unreachable { sender: (usize, u64), to: SocketAddr },
     /// A message to a server.
     Message { to: SocketAddr, frame: Bytes },
-    /// A call of a client who uses an agent of another datacenter.
+    /// A call from a client that uses an agent in another datacenter.
     Call { id: CallId, call: Call },
-    /// The client of such a call has left.
+    /// The client of a cross-datacenter call has disconnected.
     Hangup { id: CallId },
-    /// The end of such a call.
+    /// The outcome of a cross-datacenter call.
     Answer { id: CallId, answer: Answer },
 }
 
-/// Where a parcel goes.
+/// The destination of a parcel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Destination {
-    /// To the datacenter with this number.
+    /// The datacenter with this number.
     Datacenter(usize),
-    /// To the datacenter that the address belongs to, over the network.
+    /// The datacenter that owns this address. The parcel travels over the simulated WAN.
     Address(SocketAddr),
 }
 
-/// A datacenter's side of the network between datacenters.
+/// One datacenter's end of the WAN.
 #[derive(Debug)]
-pub(crate) struct Abroad {
+pub(crate) struct RemoteLink {
     plan: DatacenterPlan,
     rng: Rng,
     parcels: Vec<(Destination, Parcel)>,
-    /// Open calls of clients of other datacenters: theirs, with their numbers there, and the hosts that have them.
-    guests: BTreeMap<CallId, (usize, CallId, usize)>,
-    guest_count: u64,
-    /// Addresses of all servers of all datacenters.
+    /// The open calls from clients in other datacenters, keyed by local call ID. Each value holds the client's
+    /// datacenter, the call's ID in that datacenter, and the local host that serves the call.
+    remote_calls: BTreeMap<CallId, (usize, CallId, usize)>,
+    remote_call_count: u64,
+    /// The server addresses of each datacenter.
     pub(crate) directory: Arc<Vec<Vec<IpAddr>>>,
-    /// Number of the datacenter whose name a newcomer is to take.
+    /// The number of the datacenter whose name a new cluster should claim. The `TakenName` fault sets this field.
     pub(crate) taken_name: Option<usize>,
-    /// Whether this datacenter has done all that it had to, and only waits for the others.
+    /// Whether this datacenter has finished its work and is only waiting for the other datacenters.
     pub(super) is_done: bool,
-    /// Whether the others have, too.
+    /// Whether all datacenters have finished, so that this one may end its run.
     pub(crate) is_released: bool,
 }
 
-/// Returns where other datacenters reach a host after this many moves.
+/// Returns a host's WAN IP address after `moves` address changes.
 pub(crate) fn outer_ip(datacenter: usize, host: usize, moves: u8) -> IpAddr {
     let [datacenter, host] =
         [datacenter + 16, host + 1].map(|n| u8::try_from(n).expect("datacenter and host numbers should fit in a u8"));
     IpAddr::from([172, datacenter, moves, host])
 }
 
-/// Returns the datacenter to which an address belongs, if it is one that others use.
+/// Returns the datacenter that owns an address, if it is a WAN address.
 pub(crate) fn datacenter_at(address: SocketAddr) -> Option<usize> {
     match address.ip() {
         IpAddr::V4(ip) if ip.octets()[0] == 172 => usize::from(ip.octets()[1]).checked_sub(16),
@@ -94,12 +96,12 @@ pub(crate) fn datacenter_at(address: SocketAddr) -> Option<usize> {
     }
 }
 
-/// Returns the name by which the configuration of other datacenters has a server, wherever it is.
+/// Returns the host name that other datacenters use for a server. The name stays valid if the server's address changes.
 fn server_name(datacenter: usize, host: usize) -> String {
     format!("abroad-{datacenter}-{host}")
 }
 
-/// Makes an agent one of a datacenter among others.
+/// Configures an agent for its datacenter, if the plan has several datacenters.
 pub(super) fn settle(config: &mut Config, plan: &Plan, host: usize) {
     let Some(here) = &plan.datacenter else { return };
     config.datacenter = datacenter_name(here.number);
@@ -115,7 +117,7 @@ pub(super) fn settle(config: &mut Config, plan: &Plan, host: usize) {
         reconnect_interval: Duration::from_secs(5),
         ..wan.options
     };
-    // One server of each datacenter joins one of the first: that is enough.
+    // It is enough for one server in each datacenter to join the first datacenter.
     if here.number > 0 && host == 0 {
         wan.retry.join = (0..here.first_servers).map(|host| server_name(0, host)).collect();
         wan.retry.interval = Duration::from_secs(3);
@@ -123,15 +125,15 @@ pub(super) fn settle(config: &mut Config, plan: &Plan, host: usize) {
     config.wan = Some(wan);
 }
 
-impl Abroad {
+impl RemoteLink {
     pub(super) fn new(plan: &Plan) -> Option<Self> {
         let rng = stream(plan.seed, Stream::Workload("abroad", 0));
         plan.datacenter.clone().map(|plan| Self {
             plan,
             rng,
             parcels: Vec::new(),
-            guests: BTreeMap::new(),
-            guest_count: 0,
+            remote_calls: BTreeMap::new(),
+            remote_call_count: 0,
             directory: Arc::default(),
             taken_name: None,
             is_done: false,
@@ -141,28 +143,28 @@ impl Abroad {
 }
 
 impl World {
-    /// Returns this datacenter's side of the network, if there are others.
-    pub(crate) fn abroad_mut(&mut self) -> Option<&mut Abroad> {
-        self.abroad.as_mut()
+    /// Returns this datacenter's end of the WAN, if there are other datacenters.
+    pub(crate) fn remote_mut(&mut self) -> Option<&mut RemoteLink> {
+        self.remote.as_mut()
     }
 
-    /// Returns whether this datacenter has done all that it had to.
+    /// Returns whether this datacenter has finished its work.
     pub(crate) fn is_done(&self) -> bool {
-        self.abroad.as_ref().is_some_and(|abroad| abroad.is_done)
+        self.remote.as_ref().is_some_and(|remote| remote.is_done)
     }
 
-    /// Takes out what goes to other datacenters.
+    /// Removes and returns the outgoing parcels.
     pub(crate) fn take_parcels(&mut self) -> Vec<(Destination, Parcel)> {
-        self.abroad.as_mut().map(|abroad| std::mem::take(&mut abroad.parcels)).unwrap_or_default()
+        self.remote.as_mut().map(|remote| std::mem::take(&mut remote.parcels)).unwrap_or_default()
     }
 
     pub(super) fn send_parcel(&mut self, to: Destination, parcel: Parcel) {
-        if let Some(abroad) = &mut self.abroad {
-            abroad.parcels.push((to, parcel));
+        if let Some(remote) = &mut self.remote {
+            remote.parcels.push((to, parcel));
         }
     }
 
-    /// Sends gossip among the servers of all datacenters.
+    /// Sends WAN gossip.
     pub(super) fn send_wan(&mut self, host: usize, transmit: Transmit) {
         let sender = &self.hosts[host];
         let Some(wan) = &sender.config.wan else { return };
@@ -174,8 +176,8 @@ impl World {
         self.send_parcel(Destination::Address(to), Parcel::Gossip { from, sender, transmit });
     }
 
-    /// Sends a message to a server of another datacenter.
-    pub(super) fn send_message_abroad(&mut self, host: usize, to: SocketAddr, envelope: &Envelope) {
+    /// Sends a message to a server in another datacenter.
+    pub(super) fn send_remote_message(&mut self, host: usize, to: SocketAddr, envelope: &Envelope) {
         let frame = wire::encode_frame(envelope);
         self.log_message(host, Err(to), &envelope.body, [None; 2]);
         self.note(Mark::Message, host as u64);
@@ -183,27 +185,28 @@ impl World {
         self.send_parcel(Destination::Address(to), Parcel::Message { to, frame });
     }
 
-    /// Returns the address of a server of another datacenter by its name.
-    pub(super) fn resolve_abroad(&self, name: &str) -> Option<IpAddr> {
+    /// Resolves the host name of a server in another datacenter.
+    pub(super) fn resolve_remote(&self, name: &str) -> Option<IpAddr> {
         let (datacenter, host) = name.strip_prefix("abroad-")?.split_once('-')?;
-        let directory = &self.abroad.as_ref()?.directory;
+        let directory = &self.remote.as_ref()?.directory;
         directory.get(datacenter.parse::<usize>().ok()?)?.get(host.parse::<usize>().ok()?).copied()
     }
 
-    /// Sends a call through an agent of another datacenter, now and then. Returns which one.
-    pub(super) fn maybe_ask_abroad(&mut self, id: CallId, open: &OpenCall) -> Option<usize> {
-        let abroad = self.abroad.as_mut()?;
-        if !abroad.rng.percent(abroad.plan.abroad_percent) {
+    /// Randomly decides whether to route a call through an agent in another datacenter. If so, sends the call and
+    /// returns that datacenter's number.
+    pub(super) fn maybe_route_remotely(&mut self, id: CallId, open: &OpenCall) -> Option<usize> {
+        let remote = self.remote.as_mut()?;
+        if !remote.rng.percent(remote.plan.abroad_percent) {
             return None;
         }
-        let other = abroad.rng.below(abroad.plan.datacenters as u64 - 1) as usize;
-        let to = if other >= abroad.plan.number { other + 1 } else { other };
-        let call = Call { datacenter: Some(datacenter_name(abroad.plan.number)), ..open.call.clone() };
+        let other = remote.rng.below(remote.plan.datacenters as u64 - 1) as usize;
+        let to = if other >= remote.plan.number { other + 1 } else { other };
+        let call = Call { datacenter: Some(datacenter_name(remote.plan.number)), ..open.call.clone() };
         self.send_parcel(Destination::Datacenter(to), Parcel::Call { id, call });
         Some(to)
     }
 
-    /// Has something arrive from another datacenter.
+    /// Schedules the arrival of a parcel from another datacenter.
     pub(crate) fn receive(&mut self, at: Instant, from: usize, parcel: Parcel) {
         self.at(at.max(self.now), Event::Parcel(from, Box::new(parcel)));
     }
@@ -213,26 +216,30 @@ impl World {
             Parcel::Gossip { from, sender, transmit } => self.on_wan_gossip(datacenter, from, sender, transmit),
             Parcel::Unreachable { sender: (host, generation), to } => {
                 if self.hosts[host].generation == generation && self.hosts[host].agent.is_some() {
-                    let reason = "nobody is there".to_owned();
+                    let reason = "no host is listening at that address".to_owned();
                     self.feed(host, Input::Wan(Received::Unreachable { to, reason }));
                 }
             }
             Parcel::Message { to, frame } => {
                 let is_there = |address: SocketAddr| address.ip() == to.ip();
-                if let Some(host) = self.host_abroad(is_there)
+                if let Some(host) = self.host_at_wan_address(is_there)
                     && let Some(envelope) = decode_message(&frame)
                 {
                     self.note(Mark::Delivery, host as u64);
                     self.feed(host, Input::Message(envelope));
                 }
             }
-            Parcel::Call { id, call } => self.on_guest(datacenter, id, call),
+            Parcel::Call { id, call } => self.on_remote_call(datacenter, id, call),
             Parcel::Hangup { id } => {
-                let abroad = self.abroad.as_mut().expect("the plan should have other datacenters");
-                let is_its = |guest: &(usize, CallId, usize)| (guest.0, guest.1) == (datacenter, id);
-                let known = abroad.guests.iter().find(|(_, guest)| is_its(guest)).map(|(own, guest)| (*own, guest.2));
+                let remote = self.remote.as_mut().expect("the plan should have other datacenters");
+                let is_its = |remote_call: &(usize, CallId, usize)| (remote_call.0, remote_call.1) == (datacenter, id);
+                let known = remote
+                    .remote_calls
+                    .iter()
+                    .find(|(_, remote_call)| is_its(remote_call))
+                    .map(|(own, remote_call)| (*own, remote_call.2));
                 if let Some((own, host)) = known {
-                    abroad.guests.remove(&own);
+                    remote.remote_calls.remove(&own);
                     self.feed(host, Input::Hangup { id: own });
                 }
             }
@@ -240,8 +247,8 @@ impl World {
         }
     }
 
-    /// Returns the running host that others reach at an address.
-    fn host_abroad(&self, is_there: impl Fn(SocketAddr) -> bool) -> Option<usize> {
+    /// Returns the running host whose WAN address matches the predicate `is_there`.
+    fn host_at_wan_address(&self, is_there: impl Fn(SocketAddr) -> bool) -> Option<usize> {
         let runs_there = |host: &super::Host| {
             host.agent.is_some() && host.config.wan.as_ref().is_some_and(|wan| is_there(wan.address))
         };
@@ -250,7 +257,7 @@ impl World {
 
     fn on_wan_gossip(&mut self, datacenter: usize, from: SocketAddr, sender: (usize, u64), transmit: Transmit) {
         let (Transmit::Datagram { to, .. } | Transmit::Stream { to, .. }) = transmit;
-        let host = self.host_abroad(|address| address == to);
+        let host = self.host_at_wan_address(|address| address == to);
         self.note(Mark::PacketDelivery, datacenter as u64);
         match (host, transmit) {
             (Some(host), Transmit::Datagram { bytes, .. }) => {
@@ -266,18 +273,18 @@ impl World {
         }
     }
 
-    /// A client of another datacenter calls an agent here.
-    fn on_guest(&mut self, datacenter: usize, id: CallId, call: Call) {
+    /// Passes a call from a remote client to a random local agent.
+    fn on_remote_call(&mut self, datacenter: usize, id: CallId, call: Call) {
         let hosts = self.hosts.len() as u64;
-        let abroad = self.abroad.as_mut().expect("the plan should have other datacenters");
-        let host = abroad.rng.below(hosts) as usize;
+        let remote = self.remote.as_mut().expect("the plan should have other datacenters");
+        let host = remote.rng.below(hosts) as usize;
         if self.hosts[host].agent.is_none() {
             let answer = Answer::Disconnected;
             return self.send_parcel(Destination::Datacenter(datacenter), Parcel::Answer { id, answer });
         }
-        abroad.guest_count += 1;
-        let own = CallId(GUESTS + abroad.guest_count);
-        abroad.guests.insert(own, (datacenter, id, host));
+        remote.remote_call_count += 1;
+        let own = CallId(REMOTE_CALL_BASE + remote.remote_call_count);
+        remote.remote_calls.insert(own, (datacenter, id, host));
         log_event!(
             self,
             Kind::Detail,
@@ -288,26 +295,29 @@ impl World {
         self.feed(host, Input::Call { id: own, call });
     }
 
-    /// Passes on the end of a call, if its client belongs to another datacenter. Returns the answer otherwise.
-    pub(super) fn answer_guest(&mut self, id: CallId, answer: Answer) -> Option<Answer> {
-        let Some((datacenter, theirs, _)) = self.abroad.as_mut().and_then(|abroad| abroad.guests.remove(&id)) else {
-            // It has hung up, or there is none.
-            return (id.0 <= GUESTS).then_some(answer);
+    /// Sends a call's answer to its client if the client is in another datacenter. If the client is local, returns the
+    /// answer instead.
+    pub(super) fn answer_remote_call(&mut self, id: CallId, answer: Answer) -> Option<Answer> {
+        let Some((datacenter, theirs, _)) = self.remote.as_mut().and_then(|remote| remote.remote_calls.remove(&id))
+        else {
+            // Either the remote client has disconnected, or the call is local.
+            return (id.0 <= REMOTE_CALL_BASE).then_some(answer);
         };
         self.send_parcel(Destination::Datacenter(datacenter), Parcel::Answer { id: theirs, answer });
         None
     }
 
-    /// Breaks the connections that clients of other datacenters have to a host.
-    pub(super) fn break_guests(&mut self, host: usize) {
-        let Some(abroad) = &self.abroad else { return };
-        let gone: Vec<CallId> = abroad.guests.iter().filter(|(_, guest)| guest.2 == host).map(|(id, _)| *id).collect();
+    /// Breaks the connections from remote clients to a host.
+    pub(super) fn break_remote_calls(&mut self, host: usize) {
+        let Some(remote) = &self.remote else { return };
+        let gone: Vec<CallId> =
+            remote.remote_calls.iter().filter(|(_, remote_call)| remote_call.2 == host).map(|(id, _)| *id).collect();
         for id in gone {
-            let _ = self.answer_guest(id, Answer::Disconnected);
+            let _ = self.answer_remote_call(id, Answer::Disconnected);
         }
     }
 
-    /// Returns where other datacenters reach the servers.
+    /// Returns the servers' WAN IP addresses.
     pub(crate) fn outer_addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.hosts.iter().filter_map(|host| host.config.wan.as_ref().map(|wan| wan.address.ip()))
     }

@@ -1,0 +1,220 @@
+//! Checks the raw batches that a client with the management token reads from arbitrary positions.
+
+use lictor_core::api::changes::{Batch, Event, EventKind, Position};
+use lictor_core::api::{Consistency, Read, Request};
+use lictor_core::id::Index;
+use lictor_core::time::{Duration, Instant};
+
+use super::{Instance, PERMISSIONS, Selectors, State, Versions};
+use crate::check::CheckOutcome;
+use crate::kernel::{OpenCall, World};
+use crate::require;
+
+/// The number of events in a batch that are compared with the store. The final state is always compared.
+const COMPARED_EVENTS: usize = 4;
+
+/// How a client obtained the position of a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Resumed {
+    /// The client passes the position of the last batch.
+    Unchanged,
+    /// The client passes the position of the last batch, but has changed its selectors.
+    WithOtherSelectors,
+    /// The client has constructed the position, and holds the state at the position's index.
+    Elsewhere,
+}
+
+/// The checker for the batches of one client.
+#[derive(Debug, Default)]
+pub(crate) struct Batches {
+    held: State,
+    /// The index of the client's state before the update in progress, if that update has several parts. The index is 0
+    /// if the update is a full state.
+    partial: Option<Index>,
+    /// The host and the start time of the last read, if the host certainly answered from its own store and the client
+    /// was up to date afterwards. That host has a journal of all later changes.
+    journal: Option<(usize, Instant)>,
+}
+
+impl State {
+    fn apply(&mut self, event: &Event) {
+        let text = |key: &[u8]| String::from_utf8_lossy(key).into_owned();
+        if matches!(event.kind, EventKind::State | EventKind::Reset(_)) {
+            *self = Self::default();
+        }
+        for it in &event.entries {
+            self.keys.insert(text(&it.key), (it.value.clone(), it.flags, it.create_index.0, it.modify_index.0));
+        }
+        for key in &event.deleted {
+            self.keys.remove(&text(key));
+        }
+        for change in &event.services {
+            self.instances.retain(|(name, node, id), _| {
+                *name != change.name || !change.is_complete && !change.removed.contains(&(node.clone(), id.clone()))
+            });
+            for it in &change.instances {
+                let checks = it.checks.iter().map(|check| (check.id.clone(), check.status.clone())).collect();
+                let instance = Instance { node_address: it.node.address.clone(), port: it.service.port, checks };
+                self.instances.insert((change.name.clone(), it.node.name.clone(), it.service.id.clone()), instance);
+            }
+        }
+    }
+}
+
+/// Returns the digests of the selectors, the permissions and the cluster in a position's cursor.
+fn digests(position: &Position) -> Option<[u64; 3]> {
+    let cursor = position.to_string();
+    let digests: Vec<u64> = cursor.split('-').skip(1).filter_map(|hex| u64::from_str_radix(hex, 16).ok()).collect();
+    digests.try_into().ok()
+}
+
+/// Returns the reason for which a server must reset a stream, if there is one. `next` is the position that the server
+/// returned.
+fn required_reset(versions: &Versions, sent: &Position, next: &Position) -> Option<&'static str> {
+    let pair = digests(sent).zip(digests(next));
+    let differs = |part: usize| pair.is_some_and(|(old, new)| old[part] != new[part]);
+    let is_foreign = differs(2) && pair.is_some_and(|(old, _)| old[2] != 0);
+    let restored_at = versions.starting_at(next.index().0)[0].store.restored_at();
+    let causes = [
+        (differs(0), "selectors"),
+        (is_foreign || sent.index() == Index(0) || sent.index() > next.index(), "unknown-index"),
+        (sent.index() < restored_at, "restored"),
+        (differs(1), "permissions"),
+    ];
+    causes.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
+}
+
+impl Batches {
+    /// Checks the reply to a read that does not block.
+    pub(crate) fn check(
+        &mut self,
+        world: &World,
+        versions: &Versions,
+        call: &OpenCall,
+        (selectors, resumed): (&Selectors, Resumed),
+        read: &Read<Box<Batch>>,
+    ) -> CheckOutcome {
+        let Request::Changes(request) = &call.call.request else { return Ok(()) };
+        let (batch, sent, end) = (&*read.value, request.position.as_ref(), read.value.position.index());
+        let state_at = |index: u64| State::of_store(&versions.starting_at(index)[0].store, selectors, &PERMISSIONS[0]);
+        let mut since = sent.map_or(Index(0), Position::index);
+        if resumed == Resumed::Elsewhere {
+            (self.held, self.partial) = (state_at(since.0), None);
+        }
+        self.check_start(world, versions, (sent, resumed), batch)?;
+
+        // A server forwards a stale read if the position is ahead of its store.
+        let is_local = request.read.consistency == Consistency::Stale
+            && world.agent(call.host).is_some()
+            && world.hosts[call.host].config.server
+            && (sent.is_none() || world.leader() == Some(call.host));
+        let has_journal = self.journal.is_some_and(|(host, at)| {
+            host == call.host && world.now() < at + Duration::from_secs(3) && world.is_calm_since(at)
+        });
+        let has_journal = has_journal && is_local && resumed == Resumed::Unchanged;
+        self.journal = (is_local && end >= versions.latest().visible_index()).then_some((call.host, call.invoked));
+
+        for (number, event) in batch.events.iter().enumerate() {
+            let (index, is_compared) = (event.index, number < COMPARED_EVENTS);
+            let is_incremental = matches!(event.kind, EventKind::Change | EventKind::Merged);
+            let is_new = index > since && event.rows() > 0 && event.entries.iter().all(|it| it.modify_index > since);
+            require!(
+                index <= end && (!is_incremental || is_new) && (number == 0 || event.kind == EventKind::Change),
+                "changes/only-new-data",
+                [Entry(index)],
+                "a batch that ends at index {end} has this event for a client at index {since}: {event:?}"
+            );
+            require!(
+                event.kind != EventKind::Change || !is_compared || self.held == state_at(index.0 - 1),
+                "changes/no-silent-gap",
+                [Entry(index)],
+                "a stream skipped a write between the indexes {since} and {index} without marking the event as merged"
+            );
+            let mut skipped =
+                versions.starting_at(since.0)[1..].iter().take_while(|it| it.store.visible_index() <= index);
+            require!(
+                event.kind != EventKind::Merged || !has_journal || skipped.any(|version| !version.is_journaled),
+                "changes/no-needless-merge",
+                [Host(call.host), Entry(index)],
+                "a stream merged the changes between the indexes {since} and {index}, although its server has a \
+                 journal of these changes"
+            );
+            // A rare choice makes a batch so small that three keys or one service can fill it.
+            let may_be_full = world.plan.rare_choices && (event.rows() >= 3 || !event.services.is_empty());
+            require!(
+                !event.has_more || may_be_full,
+                "changes/no-needless-split",
+                [Entry(index)],
+                "an update continues in another part, although this event is not full: {event:?}"
+            );
+            let base = match event.kind {
+                EventKind::Part => self.partial,
+                _ => Some(if is_incremental { since } else { Index(0) }),
+            };
+            self.partial = base.filter(|_| event.has_more);
+            self.held.apply(event);
+            if is_compared && !event.has_more && index < end {
+                self.check_state(index, &state_at(index.0))?;
+            }
+            since = index;
+        }
+        require!(
+            read.meta.index == end,
+            "changes/index-order",
+            [Entry(end)],
+            "a batch that ends at index {end} was returned with the index {}",
+            read.meta.index
+        );
+        if self.partial.is_none() { self.check_state(end, &state_at(end.0)) } else { Ok(()) }
+    }
+
+    fn check_state(&self, index: Index, expected: &State) -> CheckOutcome {
+        require!(
+            self.held == *expected,
+            "changes/state-existed",
+            [Entry(index)],
+            "a resumed stream produced a state that the store did not have at index {index}: {}",
+            self.held.difference(expected)
+        );
+        Ok(())
+    }
+
+    /// Checks that a batch starts with a full state only for a documented reason, and that it names this reason.
+    fn check_start(
+        &self,
+        world: &World,
+        versions: &Versions,
+        (sent, resumed): (Option<&Position>, Resumed),
+        batch: &Batch,
+    ) -> CheckOutcome {
+        let found = match batch.events.first().map(|event| event.kind) {
+            Some(EventKind::State) => "state",
+            Some(EventKind::Reset(reason)) => reason.as_str(),
+            Some(EventKind::Part) => "part",
+            _ => "changes",
+        };
+        let expected = sent.map_or(Some("state"), |sent| required_reset(versions, sent, &batch.position));
+        let is_right = match (expected, found) {
+            (Some("selectors"), _) if resumed == Resumed::Unchanged => false,
+            (Some(expected), _) => found == expected,
+            (None, "expired") => {
+                let version = &versions.starting_at(batch.position.index().0)[0];
+                let oldest = self.partial.filter(|base| *base > Index(0)).or(sent.map(Position::index));
+                // A restore brings the reaped tombstones of its archive.
+                oldest < Some(version.reaped) || version.store.restored_at() > Index(0)
+            }
+            // Without a digest, the server assumes that any change to the token has changed its rules.
+            (None, "permissions") => world.plan.has_access_control() && sent.and_then(digests).is_none(),
+            (None, _) => found == if self.partial.is_some() { "part" } else { "changes" },
+        };
+        require!(
+            is_right,
+            "changes/reset-reason",
+            [Entry(batch.position.index())],
+            "a read from the position {sent:?} returned `{found}` and the position {}, but {}",
+            batch.position,
+            expected.map_or_else(|| "it needed no reset".to_owned(), |reason| format!("`{reason}` was expected"))
+        );
+        Ok(())
+    }
+}

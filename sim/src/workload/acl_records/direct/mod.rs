@@ -1,0 +1,81 @@
+//! Applies ACL commands directly to two stores that no server holds: a primary and its replica. Without concurrency,
+//! every reply, index and page has exactly one correct value.
+
+mod authority;
+mod primary;
+mod replica;
+
+use std::fmt::Debug;
+
+use bytes::Bytes;
+use lictor_core::protocol::Protocol;
+use lictor_core::rng::Rng;
+use lictor_core::store::image::{Decoder, Encoder};
+use lictor_core::store::{Applied, Command, Store};
+
+use crate::check::CheckOutcome;
+use crate::{require, violation};
+use primary::Primary;
+use replica::Replica;
+
+/// Requires that a value equals the model's value. `input` describes what produced the value.
+fn same<T: PartialEq + Debug>(rule: &'static str, input: &dyn Debug, actual: &T, expected: &T) -> CheckOutcome {
+    let shown = |value: &dyn Debug| format!("{:.2000}", format!("{value:?}"));
+    require!(actual == expected, rule, [], "{}: found {}, expected {}", shown(input), shown(actual), shown(expected));
+    Ok(())
+}
+
+fn apply(store: &mut Store, command: Command) -> Applied {
+    store.apply(store.index().next(), command)
+}
+
+fn new_store() -> Store {
+    let mut store = Store::default();
+    apply(&mut store, Command::Upgrade { to: Protocol::V10 });
+    store
+}
+
+fn image(store: &Store) -> Bytes {
+    Encoder::new(Bytes::new(), store.clone(), 1 << 20).collect::<Vec<_>>().concat().into()
+}
+
+/// Replaces a store with its own decoded image, as a restart does.
+fn reload(store: &mut Store) -> CheckOutcome {
+    let mut decoder = Decoder::new();
+    let decoded = decoder.feed(&image(store)).and_then(|()| decoder.finish());
+    let (_, decoded) = decoded.map_err(|why| violation!("acl/image", [], "cannot decode a store's image: {why}"))?;
+    same("acl/image", &"the decoded image", &decoded, store)?;
+    *store = decoded;
+    Ok(())
+}
+
+/// Applies `steps` random commands to a new primary, and replicates them.
+pub(super) fn run(mut rng: Rng, steps: u32) -> CheckOutcome {
+    if steps == 0 {
+        return Ok(());
+    }
+    let (mut primary, mut replica) = (Primary::new()?, Replica::new());
+    if rng.one_in(3) {
+        replica::check_large_tables(&mut rng)?;
+    }
+    for step in 0..steps {
+        // Large records are expensive, so only the last commands write them.
+        let has_large_records = step + 60 > steps;
+        let mut run_step = || {
+            match rng.below(150) {
+                0 if !has_large_records => {
+                    primary = Primary::new()?;
+                    replica.may_differ = true;
+                }
+                1 => reload(&mut primary.store)?,
+                2..8 => replica.disturb(&mut rng)?,
+                8..50 => replica.fetch_page(&primary)?,
+                _ => {}
+            }
+            primary.step(&mut rng, has_large_records)
+        };
+        run_step().map_err(|why| format!("at ACL command {step} to a separate store: {why}"))?;
+    }
+    replica.catch_up(&primary)?;
+    Replica::new().catch_up(&primary)
+}

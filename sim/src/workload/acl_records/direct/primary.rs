@@ -1,0 +1,262 @@
+//! The primary's store, and a model of its records, indexes and tombstones.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lictor_core::api::acl::{ANONYMOUS, Change, Grants, Kind, Query, RecordKey, Request, Token};
+use lictor_core::api::{Error, Read, ReadOptions, Reply, Response};
+use lictor_core::id::Index;
+use lictor_core::rng::Rng;
+use lictor_core::store::acl::{self, Stamp, TokenTopic};
+use lictor_core::store::{Command, QueryResult, Store, StoreChange, StoreQuery, Topic};
+use lictor_core::time::Duration;
+use uuid::Uuid;
+
+use super::super::requests::Requests;
+use super::super::tables::{Tables, is_outcome};
+use super::super::validation::{self, INVALID_RULES};
+use super::{apply, authority, new_store, same};
+use crate::check::CheckOutcome;
+use crate::kernel::rng::RngExt as _;
+use crate::require;
+
+/// The size of a large record's description. Three such records fit on a page, and the fourth fills it.
+pub(super) const LARGE_BYTES: usize = 130 << 10;
+
+pub(super) struct Primary {
+    pub(super) store: Store,
+    pub(super) tables: Tables,
+    /// The index of the last change to any record.
+    pub(super) changed: Index,
+    policies_changed: Index,
+    pub(super) tombstones: BTreeMap<RecordKey, Index>,
+    /// The index of the newest reaped tombstone.
+    pub(super) floor: Index,
+}
+
+/// Returns the topics that a change to these records must notify, in sorted order.
+pub(super) fn topics<'a>(changed: impl Iterator<Item = &'a RecordKey>) -> Vec<Topic> {
+    let of = |key: &RecordKey| match key {
+        RecordKey::Token(id) => [TokenTopic::All, TokenTopic::One(id.clone())],
+        _ => [TokenTopic::All, TokenTopic::Policies],
+    };
+    changed.flat_map(of).map(Topic::Tokens).collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+pub(super) fn notified(touched: &[StoreChange]) -> Vec<Topic> {
+    let topic = |change: &StoreChange| if let StoreChange::Topic(topic) = change { Some(topic.clone()) } else { None };
+    touched.iter().filter_map(topic).collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+impl Primary {
+    pub(super) fn new() -> Result<Self, String> {
+        let (store, tables, never) = (new_store(), Tables::default(), Index(0));
+        let mut primary =
+            Self { store, tables, changed: never, policies_changed: never, tombstones: BTreeMap::new(), floor: never };
+        for (id, kind) in [(ANONYMOUS, Kind::Client), ("root", Kind::Management)] {
+            primary.apply(&acl::Command::Provide(Token { id: id.to_owned(), kind, ..Token::default() }))?;
+        }
+        Ok(primary)
+    }
+
+    /// Returns the modify index of each stored record.
+    pub(super) fn versions(&self) -> BTreeMap<RecordKey, Index> {
+        let Tables { tokens, policies, roles, .. } = &self.tables;
+        // The built-in policy has index 1, and is not stored until it changes.
+        let policies = policies.values().filter(|it| it.modify_index > Index(1));
+        let all = policies.map(|it| (RecordKey::Policy(it.id), it.modify_index));
+        let all = all.chain(roles.values().map(|it| (RecordKey::Role(it.id), it.modify_index)));
+        all.chain(tokens.values().map(|it| (RecordKey::Token(it.id.clone()), it.modify_index))).collect()
+    }
+
+    /// Applies a command of the legacy API to the model.
+    fn apply_legacy(&mut self, index: Index, command: &acl::Command) -> Reply {
+        let tables = &mut self.tables;
+        let id = match command.clone() {
+            acl::Command::Provide(token) => {
+                let id = token.id.clone();
+                tables.provide(index, token);
+                id
+            }
+            acl::Command::Set(token) => {
+                let mut details = tables.tokens.get(&token.id).and_then(|before| before.details.clone());
+                details.iter_mut().for_each(|details| details.grants = Grants::default());
+                tables.write_token(index, Token { details, ..token.clone() });
+                token.id
+            }
+            acl::Command::Clone { source, id } => {
+                let mut token = tables.tokens.get(&source).ok_or(Error::NoTokenToClone)?.clone();
+                token
+                    .details
+                    .iter_mut()
+                    .for_each(|it| it.accessor = Uuid::new_v5(&it.accessor, &index.0.to_be_bytes()));
+                tables.write_token(index, Token { id: id.clone(), ..token });
+                id
+            }
+            acl::Command::Destroy { id } => {
+                tables.tokens.remove(&id);
+                return Ok(Response::Done(true));
+            }
+            acl::Command::Expire { until } => {
+                tables.expire(until);
+                return Ok(Response::Done(true));
+            }
+            other => unreachable!("{other:?} is not generated"),
+        };
+        Ok(Response::TokenSet { index: tables.tokens[&id].modify_index, id })
+    }
+
+    fn apply(&mut self, command: &acl::Command) -> CheckOutcome {
+        let (before, index) = (self.versions(), self.store.index().next());
+        let applied = apply(&mut self.store, Command::Acl(command.clone()));
+        if let acl::Command::Change { change, stamp } = command.clone() {
+            let outcome = self.tables.apply(index, *change, stamp);
+            let has_index = match &applied.response {
+                Ok(Response::AclRecords(read)) => read.meta.index == index && read.meta.known_leader,
+                _ => true,
+            };
+            if !is_outcome(&applied.response, &outcome) || !has_index {
+                same("acl/reply-matches-model", command, &format!("{:?}", applied.response), &format!("{outcome:?}"))?;
+            }
+        } else {
+            let expected = self.apply_legacy(index, command);
+            same("acl/reply-matches-model", command, &applied.response, &expected)?;
+        }
+        let after = self.versions();
+        let changed: Vec<_> =
+            before.keys().chain(after.keys()).filter(|key| before.get(key) != after.get(key)).collect();
+        for key in changed.iter().copied() {
+            self.changed = index;
+            if !matches!(key, RecordKey::Token(_)) {
+                self.policies_changed = index;
+            }
+            self.tombstones.remove(key);
+            self.tombstones.extend((!after.contains_key(key)).then(|| (key.clone(), index)));
+        }
+        same("acl/notified-topics", &command, &notified(&applied.touched), &topics(changed.into_iter()))?;
+        require!(
+            self.tables.matches(&self.store.contents()),
+            "acl/records-match-log",
+            [],
+            "wrong records after {command:?}"
+        );
+        Ok(())
+    }
+
+    fn secret(&self, rng: &mut Rng) -> String {
+        let known = self.tables.tokens.keys().map(String::as_str).filter(|id| ![ANONYMOUS, "root"].contains(id));
+        (*rng.pick(&known.chain(["legacy-1", "legacy-2"]).collect::<Vec<_>>())).to_owned()
+    }
+
+    fn draw(&self, rng: &mut Rng, has_large_records: bool) -> acl::Command {
+        let (id, time) = (self.secret(rng), Duration::from_secs(1_000 + self.store.index().0));
+        let rules = (*rng.pick(&["", "key \"0\" { policy = \"read\" }", INVALID_RULES])).to_owned();
+        let kind = if rng.one_in(4) { Kind::Management } else { Kind::Client };
+        let token = Token { id: id.clone(), kind, rules, ..Token::default() };
+        let reset_index = *rng.pick(&[Index(0), self.tables.reset_index]);
+        let stamp = Stamp { id: rng.uuid(), secret: rng.uuid(), time, reset_index };
+        let mut change = match rng.below(30) {
+            0 | 1 => return acl::Command::Set(token),
+            2 => return acl::Command::Provide(token),
+            3 => return acl::Command::Clone { source: id, id: stamp.secret.to_string() },
+            4 | 5 => return acl::Command::Destroy { id },
+            6 => {
+                let expires = self.tables.tokens.get(&id).and_then(Token::expires).unwrap_or(time);
+                return acl::Command::Expire { until: expires.saturating_sub(Duration::from_nanos(rng.below(2))) };
+            }
+            7 => Change::Bootstrap { secret: String::new() },
+            _ => loop {
+                let change = Requests { rng, tables: &self.tables, time_of_day: time }.change();
+                if validation::flaws(&change).is_empty() {
+                    break validation::normalized(change);
+                }
+            },
+        };
+        let description = match &mut change {
+            Change::CreateToken(spec) | Change::UpdateToken(spec) => Some(&mut spec.description),
+            Change::SetPolicy(policy) => Some(&mut policy.description),
+            Change::SetRole(role) => Some(&mut role.description),
+            _ => None,
+        };
+        if let Some(description) = description.filter(|_| has_large_records && rng.one_in(2)) {
+            *description = "d".repeat(LARGE_BYTES);
+        }
+        acl::Command::Change { change: Box::new(change), stamp }
+    }
+
+    /// Applies a random command, and checks some reads.
+    pub(super) fn step(&mut self, rng: &mut Rng, has_large_records: bool) -> CheckOutcome {
+        if rng.one_in(25) {
+            let up_to = Index(self.store.index().0.saturating_sub(rng.below(8)));
+            apply(&mut self.store, Command::ReapTombstones { up_to });
+            self.floor = self.tombstones.values().copied().filter(|at| *at <= up_to).fold(self.floor, Ord::max);
+            self.tombstones.retain(|_, at| *at > up_to);
+        } else {
+            self.apply(&self.draw(rng, has_large_records))?;
+        }
+        let (store, all) = (&self.store, || self.tombstones.values().copied());
+        let actual = (store.tombstone_len(), store.oldest_tombstone(), store.newest_tombstone());
+        same("acl/tombstones", &"the count and range", &actual, &(all().count(), all().min(), all().max()))?;
+        if has_large_records {
+            return Ok(());
+        }
+        let id = self.secret(rng);
+        self.check_query(rng)?;
+        self.check_token(&id)?;
+        authority::check(&self.store, &self.tables, &id, rng)
+    }
+
+    /// Returns the reported and the precise index of a read of one token.
+    fn indexes_of(&self, id: &str) -> (Index, Index) {
+        let deleted = self.tombstones.get(&RecordKey::Token(id.to_owned())).copied().unwrap_or(self.floor);
+        self.tables.tokens.get(id).map_or((self.changed, deleted), |token| (token.modify_index, token.modify_index))
+    }
+
+    fn check_query(&self, rng: &mut Rng) -> CheckOutcome {
+        let query = match (Requests { rng, tables: &self.tables, time_of_day: Duration::ZERO }).query() {
+            Query::Own(secret) if secret.is_empty() => Query::Own("root".to_owned()),
+            query => query,
+        };
+        let (index, changed) = match &query {
+            Query::Own(secret) => self.indexes_of(secret),
+            Query::Token(_) | Query::Tokens { .. } => (self.changed, self.changed),
+            _ => (self.policies_changed.max(Index(1)), self.policies_changed),
+        };
+        let expected =
+            QueryResult { index, changed, reply: Ok(Response::AclRecords(Read::new(self.tables.query(&query)))) };
+        let (is_list, count) = (matches!(query, Query::Tokens { .. }), self.tables.tokens.len());
+        let request = Request::Query { query, read: ReadOptions::default() };
+        same("acl/query-matches-model", &request, &self.store.read(&request), &Some(expected))?;
+        let scans = |rows| self.store.goes_through(StoreQuery::Acl(&request), rows);
+        let actual = (self.store.changed(&request), scans(count), scans(count + 1));
+        same("acl/query-matches-model", &request, &actual, &(Some(changed), is_list, false))
+    }
+
+    /// Checks the three ways in which the legacy API and other agents read a token.
+    #[allow(deprecated, reason = "the deprecated result types must keep working")]
+    fn check_token(&self, id: &str) -> CheckOutcome {
+        let read = |request: &Request| match self.store.query(request) {
+            Some(lictor_core::store::Answer { index, changed, body }) => match body {
+                lictor_core::store::Body::Tokens(ref tokens) if body.is_empty() == tokens.is_empty() => {
+                    (index, changed, Some(tokens.clone()))
+                }
+                _ => (index, changed, body.is_empty().then(Vec::new)),
+            },
+            None => (Index(0), Index(0), None),
+        };
+        let (options, (index, changed)) = (ReadOptions::default, self.indexes_of(id));
+        let (listed_at, _, listed) = read(&Request::List { read: options() });
+        let mut found = listed.unwrap_or_default();
+        let ids = found.iter().map(|token| &token.id).collect::<Vec<_>>();
+        same("acl/token-list", &"the IDs", &(listed_at, ids), &(self.changed, self.tables.tokens.keys().collect()))?;
+        found.retain(|token| token.id == id);
+        let info = read(&Request::Info { id: id.to_owned(), read: options() });
+        same("acl/token-list", &id, &info, &(index, changed, Some(found.clone())))?;
+        let current = found.first().map(|token| token.fingerprint());
+        for known in [current, current.map(|fingerprint| fingerprint ^ 1)] {
+            let expected = (known.is_none() || known != current).then(|| found.clone());
+            let resolved = read(&Request::Resolve { id: id.to_owned(), known, read: options() });
+            same("acl/resolve", &id, &resolved, &(self.changed, changed, expected))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,87 @@
+//! Drives a schedule through days of simulated time, to test the delays that are longer than a run. The clocks jump to
+//! the schedule's deadlines, or to one millisecond before them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use lictor_core::api::agent::{Member, MemberStatus};
+use lictor_core::rng::Rng;
+use lictor_core::time::{Duration, Instant};
+use lictor_core::view::View;
+
+use super::model::{Checked, Now, TAG, file_name, foreign_files, leads};
+use crate::check::CheckOutcome;
+use crate::kernel::rng::RngExt as _;
+
+const STEPS: usize = 150;
+const MILLISECOND: Duration = Duration::from_millis(1);
+
+/// Returns whether a view keeps showing its server as the leader at any later time. This is true for a sole voter.
+pub(super) fn is_possible(view: &View) -> bool {
+    leads(view, Instant::from_millis(1 << 40))
+}
+
+/// Returns a time for a file or a report. The time is often close to the latest time that the schedule accepts.
+fn draw_time(rng: &mut Rng, now: Now, interval: Duration) -> Duration {
+    let latest = now.wall + interval;
+    let past = now.wall.saturating_sub(Duration::from_millis(rng.below(3 * interval.as_millis() as u64)));
+    *rng.pick(&[latest, latest + MILLISECOND, latest + interval * 9, past, past, past])
+}
+
+fn draw_member(rng: &mut Rng, now: Now, interval: Duration, failed_at: Option<Duration>) -> Member {
+    let time = match failed_at {
+        Some(at) if rng.one_in(2) => at + MILLISECOND * u32::from(rng.one_in(2)),
+        _ => draw_time(rng, now, interval),
+    };
+    let time = time.as_millis();
+    let tag = match rng.below(8) {
+        0 => format!("1000,{time}"),
+        1 => format!("never,{time},"),
+        2 => "1000,,no space".to_owned(),
+        3 => format!("1000,{time},a cause, with a comma"),
+        _ => format!("60000,{time},"),
+    };
+    let tags = BTreeMap::from([(TAG.to_owned(), tag)]);
+    Member { name: "peer".to_owned(), address: Ipv4Addr::LOCALHOST.into(), port: 0, tags, status: MemberStatus::Alive }
+}
+
+/// Runs one schedule with random settings, failures and reports.
+pub(super) fn run(rng: &mut Rng, view: &View) -> CheckOutcome {
+    let datacenter = &view.config().datacenter;
+    let (interval, retain) = (Duration::from_secs(*rng.pick(&[3, 30, 3_600, 3_600])), rng.below(5) as usize);
+    let mut now = Now { local: Instant::from_millis(rng.below(9_000)), wall: Duration::from_secs(1_800_000_000) };
+    let mut directory: BTreeSet<String> = foreign_files(datacenter);
+    directory.extend((0..rng.below(6)).map(|_| file_name(datacenter, draw_time(rng, now, interval))));
+    let mut schedule = Checked::start(datacenter, interval, retain, now, &directory);
+    let failure_percent = *rng.pick(&[20, 60, 95]);
+    for step in 0..STEPS {
+        if schedule.needs_members(now, view)? {
+            let member = rng.one_in(5).then(|| draw_member(rng, now, interval, schedule.failed_at()));
+            schedule.handle_members(now, member.as_slice())?;
+        }
+        schedule.poll_save(now, view, &mut directory)?;
+        if schedule.is_saving() && !rng.one_in(3) {
+            let cause = rng.percent(failure_percent).then(|| format!("failure {}", step % 2));
+            schedule.finish(now, cause, &mut directory)?;
+        }
+        schedule.poll_report(now)?;
+
+        let mut waits = schedule.deadlines(now);
+        // Stay at a deadline that is one millisecond away, so that both sides of the deadline are tested.
+        let wait = if waits.contains(&MILLISECOND) {
+            MILLISECOND
+        } else {
+            waits.push(Duration::from_millis(rng.between(1, 2_000)));
+            rng.pick(&waits).saturating_sub(MILLISECOND * u32::from(rng.one_in(2)))
+        };
+        now = Now { local: now.local + wait, wall: now.wall + wait };
+        match rng.below(150) {
+            0 => now.wall = now.wall.saturating_sub(interval * 3),
+            1 => now.wall += interval * 3,
+            2 => schedule = Checked::start(datacenter, interval, retain, now, &directory),
+            3 => schedule.handle_failure(now, "cannot delete a file"),
+            _ => {}
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,145 @@
+//! Downloads snapshots from a single server in chunks, with retries, skipped chunks, pauses and too many downloads.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use lictor_core::agent::Agent;
+use lictor_core::api::snapshot::{Piece, Request};
+use lictor_core::api::{Call, Error, ReadOptions, Reply, Response};
+use lictor_core::config::Config;
+use lictor_core::error::Busy;
+use lictor_core::id::{CallId, PeerId};
+use lictor_core::io::{Input, JobOutcome, Output};
+use lictor_core::raft::{Configuration, Position};
+use lictor_core::recovery::Recovered;
+use lictor_core::rng::Rng;
+use lictor_core::snapshot::Decoder;
+use lictor_core::time::{Duration, Instant};
+use uuid::Uuid;
+
+use crate::check::CheckOutcome;
+use crate::kernel::host::address;
+use crate::kernel::rng::RngExt as _;
+use crate::stats::counts;
+use crate::{require, violation};
+
+/// The maximum number of concurrent downloads.
+const MOST: usize = 8;
+
+/// The time after which an idle download is dropped.
+const IDLE: Duration = Duration::from_secs(60);
+
+counts! {
+    /// Counts of the replies.
+    Counted {
+        /// Complete snapshots.
+        complete: "complete",
+        /// Requests for a chunk that is not available.
+        gone: "gone",
+        /// Downloads over the limit.
+        busy: "over the limit",
+    }
+}
+
+/// A download that the server must remember.
+#[derive(Debug, Default)]
+struct Download {
+    chunks: Vec<Bytes>,
+    is_finished: bool,
+    asked: Instant,
+}
+
+/// Feeds an input, completes all disk work at once, and returns the reply to a call, if there is one.
+fn feed(agent: &mut Agent, now: Instant, input: Input) -> Option<Reply> {
+    let (mut inputs, mut answer) = (VecDeque::from([input]), None);
+    while let Some(input) = inputs.pop_front() {
+        agent.handle_input(now, input);
+        while let Some(output) = agent.poll_output() {
+            match output {
+                Output::Persist(write) => inputs.push_back(Input::Persisted(write.seq)),
+                Output::Job(job) => inputs.push_back(Input::JobDone { id: job.id, outcome: JobOutcome::Done }),
+                Output::Reserve { file, size } => inputs.push_back(Input::Reserved { file, size, granted: true }),
+                Output::Reply { reply, .. } => answer = Some(reply),
+                _ => {}
+            }
+        }
+    }
+    answer
+}
+
+/// Applies a request to the model. Returns the download that must answer it, or the expected error.
+fn admit(open: &mut BTreeMap<Uuid, Download>, id: Uuid, number: usize, now: Instant) -> Result<&mut Download, Error> {
+    if number == 0 && !open.contains_key(&id) {
+        if open.len() == MOST {
+            let finished = open.iter().find(|(_, download)| download.is_finished).map(|(id, _)| *id);
+            open.remove(&finished.ok_or(Error::Busy { what: Busy::Snapshots, limit: MOST as u64 })?);
+        }
+        open.insert(id, Download::default());
+    }
+    let download = open.get_mut(&id).ok_or(Error::SnapshotGone)?;
+    download.asked = now;
+    let served = download.chunks.len();
+    if number + 1 == served || number == served && !download.is_finished {
+        Ok(download)
+    } else {
+        Err(Error::SnapshotGone)
+    }
+}
+
+/// Checks a chunk against the earlier chunks of its download.
+fn record(download: &mut Download, number: usize, piece: &Piece) -> CheckOutcome {
+    if number == download.chunks.len() {
+        download.chunks.push(piece.bytes.clone());
+    }
+    let mut decoder = Decoder::new();
+    let decoded = decoder.feed(&download.chunks.concat()).and_then(|()| decoder.finish());
+    let found = decoded.ok().map(|snapshot| snapshot.meta.position);
+    let expected = piece.is_last.then_some(Position { index: piece.index, term: piece.term });
+    require!(
+        found == expected && download.chunks[number] == piece.bytes,
+        "downloads/chunk",
+        [Snapshot],
+        "chunk {number} differs from its first copy, or completes the snapshot {found:?} instead of {expected:?}"
+    );
+    download.is_finished = piece.is_last;
+    Ok(())
+}
+
+/// Sends random requests for chunks to a new server.
+pub(super) fn run(rng: &mut Rng, counts: &mut Counted) -> CheckOutcome {
+    let mut config = Config::new(PeerId::numbered(1), "server", address(0, 0));
+    (config.server, config.bootstrap) = (true, Some(Configuration::new([(config.id, config.address)])));
+    let (mut now, mut open) = (Instant::ZERO, BTreeMap::<Uuid, Download>::new());
+    let mut agent = Agent::new(config, rng.u64(), Recovered::default(), now);
+    feed(&mut agent, now, Input::Timeout);
+    for call in 1..=120 {
+        if rng.one_in(15) {
+            now = now + IDLE / 3;
+            open.retain(|_, download| now < download.asked + IDLE);
+            feed(&mut agent, now, Input::Timeout);
+        }
+        let id = Uuid::from_u128(rng.between(1, 12).into());
+        let served = open.get(&id).map_or(0, |download| download.chunks.len());
+        let number = (served + *rng.pick(&[0, 1, 1, 2, 2, 2, 3])).saturating_sub(2);
+        let request = Request::Read { id, number: number as u32, read: ReadOptions::default() }.into();
+        let input = Input::Call { id: CallId(call), call: Call { datacenter: None, token: None, request } };
+        match (feed(&mut agent, now, input), admit(&mut open, id, number, now)) {
+            (Some(Ok(Response::SnapshotPiece(read))), Ok(download)) => {
+                record(download, number, &read.value)?;
+                counts.complete += u64::from(download.is_finished);
+            }
+            (Some(Err(found)), Err(expected)) if found == expected => {
+                *(if found == Error::SnapshotGone { &mut counts.gone } else { &mut counts.busy }) += 1;
+            }
+            (found, expected) => {
+                let expected = expected.err();
+                return Err(violation!(
+                    "downloads/reply",
+                    [Snapshot],
+                    "the reply for chunk {number} after {served} chunks is {found:?}, expected the error {expected:?}"
+                ));
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,120 @@
+//! Checks the limits of key history that need more data than a simulated cluster can replicate quickly. Each check
+//! applies commands to a store of its own.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use lictor_core::api::history::{Problem, Scope, Settings};
+use lictor_core::api::{Error, Reply};
+use lictor_core::id::Index;
+use lictor_core::rng::Rng;
+use lictor_core::store::{Command, Store, history, kv};
+
+use crate::check::CheckOutcome;
+use crate::kernel::rng::RngExt as _;
+use crate::require;
+
+type Values = BTreeMap<Bytes, Bytes>;
+
+/// Runs the cheap check and, for some seeds, one of the expensive checks.
+pub(super) fn check(rng: &mut Rng) -> CheckOutcome {
+    check_prefix_limit()?;
+    match rng.below(8) {
+        0 | 1 => check_checkpoints(rng),
+        2 => check_rollback_limit(10_000, 0),
+        // Each key has seven bytes.
+        3 => check_rollback_limit(32, (1 << 20) - 7),
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn apply(store: &mut Store, command: impl Into<Command>) -> Reply {
+    store.apply(store.index().next(), command.into()).response
+}
+
+pub(super) fn enable(store: &mut Store, prefix: &str) -> Reply {
+    let mut settings = Settings::default();
+    (settings.max_versions, settings.max_bytes) = (1_000, 1 << 30);
+    apply(store, history::Command::Enable { prefix: Bytes::from(prefix.to_owned()), settings })
+}
+
+pub(super) fn put(store: &mut Store, key: Bytes, value: Bytes) {
+    let _ = apply(store, kv::Command::Put { key, value, flags: 0, mode: kv::Mode::Set });
+}
+
+pub(super) fn roll_back(store: &mut Store, prefix: &'static str, to: Index) -> Result<(), Option<Problem>> {
+    let command = history::Command::Rollback { scope: Scope::Prefix(prefix.into()), to, cas: None, judged_at: None };
+    verdict(&apply(store, command))
+}
+
+/// Reduces a reply to its success, or to the history problem that it reports.
+fn verdict(reply: &Reply) -> Result<(), Option<Problem>> {
+    match reply {
+        Ok(_) => Ok(()),
+        Err(Error::History { problem, .. }) => Err(Some(*problem)),
+        Err(_) => Err(None),
+    }
+}
+
+/// Checks that 64 prefixes can have history, and that their settings can still be changed at the limit.
+fn check_prefix_limit() -> CheckOutcome {
+    let mut store = Store::default();
+    for number in (0..=64).chain([0]) {
+        let found = verdict(&enable(&mut store, &format!("{number}/")));
+        require!(
+            found == if number < 64 { Ok(()) } else { Err(Some(Problem::Invalid)) },
+            "history/prefix-limit",
+            [],
+            "enabling history for the prefix number {number} returned {found:?}"
+        );
+    }
+    Ok(())
+}
+
+/// Writes so much data without a read that the store starts several checkpoints, and then checks a rollback.
+fn check_checkpoints(rng: &mut Rng) -> CheckOutcome {
+    const PREFIXES: [&str; 2] = ["a/", "b/"];
+    let (mut store, mut values, mut states) = (Store::default(), Values::new(), Vec::new());
+    for prefix in PREFIXES {
+        let _ = enable(&mut store, prefix);
+    }
+    let pattern: Bytes = (0..=255).collect::<Vec<u8>>().repeat(1_025).into();
+    for number in 0..80 {
+        let key = Bytes::from(format!("{}{}", rng.pick(&PREFIXES), rng.below(3)));
+        let value = pattern.slice(number..number + (256 << 10));
+        put(&mut store, key.clone(), value.clone());
+        values.insert(key, value);
+        states.push((store.index(), values.clone()));
+    }
+    let (to, expected) = rng.pick(&states);
+    let result = PREFIXES.into_iter().try_for_each(|prefix| roll_back(&mut store, prefix, *to));
+    let found: Values = store.contents().entries.into_iter().map(|entry| (entry.key, entry.value)).collect();
+    require!(
+        result.is_ok() && found == *expected,
+        "history/many-changes",
+        [],
+        "after many large writes, a rollback to index {to} returned {result:?} and restored other values"
+    );
+    Ok(())
+}
+
+/// Checks that a rollback can write `count` keys with values of `size` bytes, but not one more key.
+fn check_rollback_limit(count: usize, size: usize) -> CheckOutcome {
+    let (mut store, value) = (Store::default(), Bytes::from(vec![0; size]));
+    (0..count).for_each(|number| put(&mut store, format!("a/{number:05}").into(), value.clone()));
+    let _ = enable(&mut store, "a/");
+    let at_limit = store.index();
+    put(&mut store, "a/".into(), Bytes::new());
+    let _ = apply(&mut store, kv::Command::DeleteTree { prefix: "a/".into() });
+    for (to, expected) in [(at_limit.next(), (Err(Some(Problem::TooLarge)), 0)), (at_limit, (Ok(()), count))] {
+        let found = (roll_back(&mut store, "a/", to), store.kv_len());
+        require!(
+            found == expected,
+            "history/rollback-limit",
+            [],
+            "for {count} values of {size} bytes, the result of a rollback to index {to} and the number of keys are \
+             {found:?} instead of {expected:?}"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,121 @@
+//! Tests the limits, timeouts and statistics of an agent.
+//!
+//! A limit is exact only if the test knows when each request arrives, and which other requests are open. Each *drill*
+//! therefore starts agents of its own in a [`lab`], with random settings and requests, and compares their replies with
+//! a model. [`draining`] checks the plan's cluster, under faults.
+
+mod blocking;
+mod cache;
+mod capacity;
+mod draining;
+mod forwarding;
+mod handover;
+mod lab;
+mod primitives;
+mod rates;
+mod requests;
+mod secondary;
+mod sizes;
+mod status;
+mod texts;
+mod tokens;
+
+use lictor_core::rng::Rng;
+use serde::{Deserialize, Serialize};
+
+use super::{Kind, Workload, json, read};
+use crate::check::{CheckOutcome, Checker};
+use crate::kernel::World;
+use crate::stats::Counts;
+
+pub(super) const KIND: Kind = Kind {
+    key: "limit_drills",
+    draw: |_, _| json(&Settings::default()),
+    build: |_, settings| {
+        let Settings { skip } = read(settings)?;
+        if let Some(unknown) = skip.iter().find(|name| DRILLS.iter().all(|(known, _)| known != name)) {
+            let names = DRILLS.map(|(name, _)| name);
+            return Err(format!("unknown drill `{unknown}`: expected one of {}", names.join(", ")));
+        }
+        Ok(Box::new(Drills { skip, passed: DRILLS.map(|(name, _)| (name, 0)).to_vec() }))
+    },
+};
+
+/// A test that draws all its settings and inputs from the generator.
+type Drill = fn(&mut Rng) -> CheckOutcome;
+
+const DRILLS: [(&str, Drill); 35] = [
+    ("rates", rates::buckets),
+    ("rate exemptions", rates::internal_calls),
+    ("sizes", sizes::boundaries),
+    ("open calls", capacity::open_calls),
+    ("uncommitted bytes", capacity::uncommitted_bytes),
+    ("long reads", capacity::long_reads),
+    ("wait times", blocking::wait_times),
+    ("wake-ups", blocking::wake_ups),
+    ("resends", forwarding::resends),
+    ("remote resends", forwarding::remote_resends),
+    ("no leader", forwarding::no_leader),
+    ("duplicates", forwarding::duplicates),
+    ("polled cache", cache::polled),
+    ("watched cache", cache::watched),
+    ("idle cache", cache::idle),
+    ("full cache", cache::full),
+    ("token TTL", tokens::ttl),
+    ("token outage", tokens::outage),
+    ("unknown tokens", tokens::unknown),
+    ("statistics", status::statistics),
+    ("gossip tags", status::tags),
+    ("wall clock", status::wall_clock),
+    ("connections", primitives::connections),
+    ("log summaries", primitives::summaries),
+    ("time", primitives::time),
+    ("encodings", primitives::encodings),
+    ("text files", texts::files),
+    ("log lines", texts::log_lines),
+    ("streams", blocking::streams),
+    ("leadership", handover::leadership),
+    ("revocation", tokens::revocation),
+    ("cached permissions", tokens::cached_reads),
+    ("replicated changes", secondary::changes),
+    ("replica in an outage", secondary::outage),
+    ("local tokens", secondary::local_tokens),
+];
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Settings {
+    /// The names of the drills that do not run.
+    skip: Vec<String>,
+}
+
+#[derive(Debug)]
+struct Drills {
+    skip: Vec<String>,
+    /// The number of successful runs of each drill.
+    passed: Counts,
+}
+
+impl Workload for Drills {
+    fn name(&self) -> &'static str {
+        "limits"
+    }
+
+    fn checkers(&self) -> Vec<Box<dyn Checker>> {
+        vec![Box::new(draining::Draining)]
+    }
+
+    fn begin(&mut self, world: &mut World) -> CheckOutcome {
+        for (number, (name, drill)) in DRILLS.into_iter().enumerate() {
+            if !self.skip.iter().any(|skipped| skipped == name) {
+                drill(&mut world.rng("limits", number)).map_err(|why| format!("drill `{name}`: {why}"))?;
+                self.passed[number].1 += 1;
+            }
+        }
+        Ok(())
+    }
+
+    fn counts(&self) -> Vec<(&'static str, Counts)> {
+        vec![("limit drills", self.passed.clone())]
+    }
+}

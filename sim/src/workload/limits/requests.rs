@@ -1,0 +1,72 @@
+//! Short constructors for the requests that the drills send.
+
+use bytes::Bytes;
+use lictor_core::api::rate_limit::{Rate, RateLimits};
+use lictor_core::api::txn::{self, KvOp, Verb};
+use lictor_core::api::{Consistency, ReadOptions, Request, Response, catalog, kv};
+use lictor_core::id::Index;
+use lictor_core::time::Duration;
+
+pub(super) fn bytes(text: &str) -> Bytes {
+    Bytes::from(text.to_owned())
+}
+
+pub(super) fn stale() -> ReadOptions {
+    ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() }
+}
+
+/// Returns a put of a value with `size` bytes.
+pub(super) fn put(key: &str, size: usize) -> Request {
+    kv::Request::Put { key: bytes(key), value: vec![7; size].into(), flags: 0, mode: kv::PutMode::Set }.into()
+}
+
+pub(super) fn get(key: &str, read: ReadOptions) -> Request {
+    kv::Request::Get { key: bytes(key), read }.into()
+}
+
+pub(super) fn list(prefix: &str, read: ReadOptions) -> Request {
+    kv::Request::List { prefix: bytes(prefix), read }.into()
+}
+
+/// Returns an operation of a transaction, with a value of `size` bytes.
+pub(super) fn op(verb: Verb, key: &str, size: usize) -> KvOp {
+    KvOp { verb, key: bytes(key), value: vec![7; size].into(), flags: 0, index: Index(0), session: String::new() }
+}
+
+pub(super) fn transaction(ops: impl IntoIterator<Item = KvOp>) -> Request {
+    txn::Request { ops: ops.into_iter().map(Into::into).collect(), read: ReadOptions::default() }.into()
+}
+
+/// Returns the registration of an instance of the service `web`.
+pub(super) fn registration(node: &str, address: &str, id: &str) -> Box<catalog::Registration> {
+    Box::new(catalog::Registration {
+        node: catalog::Node { name: node.to_owned(), address: address.to_owned(), ..catalog::Node::default() },
+        service: Some(catalog::Service { id: id.to_owned(), name: "web".to_owned(), ..catalog::Service::default() }),
+        checks: Vec::new(),
+    })
+}
+
+/// Returns a read of the instances of the service `web`. Each value of `near` has its own entry in the cache.
+pub(super) fn instances(near: Option<String>, read: ReadOptions) -> Request {
+    let filter = catalog::Filter { near, ..catalog::Filter::default() };
+    catalog::Request::Service { name: "web".to_owned(), tag: None, filter, read }.into()
+}
+
+/// Turns a read into a blocking query.
+pub(super) fn blocking(mut request: Request, index: Index, wait: Option<Duration>) -> Request {
+    if let Some(read) = request.read_options_mut() {
+        (read.index, read.wait) = (index, wait);
+    }
+    request
+}
+
+pub(super) fn index_of(mut response: Response) -> Index {
+    response.meta_mut().map_or(Index(0), |meta| meta.index)
+}
+
+/// Returns limits with which a server rejects all reads if `is_closed` is set, and none otherwise.
+pub(super) fn reads_closed(is_closed: bool) -> RateLimits {
+    let mut rates = RateLimits::default();
+    rates.reads = is_closed.then(|| Rate::new(0.0, 0));
+    rates
+}

@@ -1,0 +1,247 @@
+//! Checks a server's view of other datacenters: the binding of a name to an ID, their order, and lost conflicts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lictor_core::api::{Response, agent, catalog};
+use lictor_core::config::{Config, DATACENTER_ID_TAG, IN_MEMORY_TAG, OTHER_DATACENTER_TAG};
+use lictor_core::coordinate::distance;
+use lictor_core::gossip::Status;
+use lictor_core::gossip::message::Message;
+use lictor_core::id::PeerId;
+use lictor_core::io::PoolEvent;
+use lictor_core::rng::Rng;
+use lictor_core::time::Duration;
+use uuid::Uuid;
+
+use super::site::{self, Site, US, address, peer, secs};
+use super::{CheckOutcome, RngExt as _, ms, same};
+
+const RULE: &str = "wan/datacenter-names";
+/// The LAN tag in which servers share the ID that the contested name `dc2` is bound to.
+const SHARED_TAG: &str = "dc_id:dc2";
+/// The servers that have no disk.
+const IN_MEMORY: [usize; 2] = [12, 13];
+
+/// A server that claims the name `dc2`.
+#[derive(Clone, Copy, Debug)]
+struct Claimant {
+    id: Option<Uuid>,
+    status: Status,
+    /// The number of seconds for which the server has been alive.
+    age: u64,
+}
+
+/// The model of the name `dc2`.
+#[derive(Debug, Default)]
+struct Name {
+    pool: BTreeMap<usize, Claimant>,
+    /// The bound ID and its known servers, each with whether the server has left.
+    binding: Option<(Uuid, BTreeMap<usize, bool>)>,
+    /// The ID that a server in the LAN pool advertises for the name.
+    shared: Option<Uuid>,
+    /// The remaining seconds of the grace period for missing servers.
+    grace: u64,
+    reported: BTreeSet<usize>,
+    undecided: Option<String>,
+}
+
+impl Name {
+    fn accepts(&self, server: usize) -> bool {
+        let Some((bound, known)) = &self.binding else { return true };
+        self.pool[&server].id.map_or(known.contains_key(&server), |id| id == *bound)
+    }
+
+    fn live(&self) -> impl Iterator<Item = (usize, Claimant)> {
+        self.pool.iter().map(|(server, it)| (*server, *it)).filter(|(_, it)| it.status == Status::Alive)
+    }
+
+    fn rebind(&mut self) {
+        let accepted = self.pool.iter().filter(|(server, _)| self.accepts(**server));
+        let accepted: Vec<_> = accepted.map(|(server, it)| (*server, it.status == Status::Left)).collect();
+        if let Some((bound, mut known)) = self.binding.take() {
+            self.grace = if accepted.is_empty() { self.grace } else { 0 };
+            known.extend(accepted);
+            let may_return = |(server, has_left): (&usize, &bool)| match self.live().find(|(it, _)| it == server) {
+                _ if *has_left => false,
+                _ if !IN_MEMORY.contains(server) => true,
+                Some((_, it)) => it.id.is_none_or(|id| id == bound),
+                None => self.grace > 0,
+            };
+            self.binding = known.iter().any(may_return).then_some((bound, known));
+        }
+        let ids: BTreeSet<Option<Uuid>> = self.live().map(|(_, it)| it.id).collect();
+        let agreed = ids.first().copied().flatten().filter(|_| ids.len() == 1);
+        if let (None, Some(id)) = (&self.binding, self.shared.or(agreed)) {
+            let known = self.pool.iter().filter(|(_, it)| it.id.map_or(self.shared.is_none(), |shown| shown == id));
+            let known: BTreeMap<_, _> = known.map(|(server, it)| (*server, it.status == Status::Left)).collect();
+            self.binding = (!known.is_empty()).then_some((id, known));
+        }
+    }
+
+    /// Applies the binding rules. Returns the new notices, and the ID that the agent must share.
+    fn update(&mut self) -> (Vec<PoolEvent>, Option<Uuid>) {
+        self.rebind();
+        let (mut notices, mut contested, datacenter) = (Vec::new(), None, "dc2".to_owned());
+        let is_certain = |it: &Claimant| it.id.is_some() || it.age >= 60;
+        self.reported = self.reported.iter().copied().filter(|server| !self.accepts(*server)).collect();
+        let outsiders: Vec<_> = self.live().filter(|(server, it)| !self.accepts(*server) && is_certain(it)).collect();
+        for (server, _) in outsiders {
+            contested = self.binding.as_ref().map(|(bound, _)| *bound);
+            if let Some(expected) = contested.filter(|_| self.reported.insert(server)) {
+                let (name, address) = (format!("n{server}.dc2"), address(server, true));
+                notices.push(PoolEvent::NameTaken { name, address, datacenter: datacenter.clone(), expected });
+            }
+        }
+        let ids: BTreeSet<_> = self.live().filter(|(_, it)| is_certain(it)).map(|(_, it)| it.id).collect();
+        let shown = |(server, it): (usize, Claimant)| {
+            format!("n{server}.dc2 ({})", it.id.map_or_else(|| "none".to_owned(), |id| id.to_string()))
+        };
+        let undecided =
+            (self.binding.is_none() && ids.len() > 1).then(|| self.live().map(shown).collect::<Vec<_>>().join(", "));
+        if let Some(servers) = undecided.clone().filter(|_| undecided != self.undecided) {
+            notices.push(PoolEvent::NameUndecided { datacenter, servers });
+        }
+        self.undecided = undecided;
+        (notices, contested)
+    }
+}
+
+/// Restarts the agent, sometimes with unreadable files or with a LAN neighbour that knows the binding.
+fn restart(rng: &mut Rng, site: &mut Site, config: &Config, model: &mut Name) -> CheckOutcome {
+    let corrupt: Vec<&str> =
+        ["agent/datacenters", "agent/wan", "agent/datacenter"].into_iter().filter(|_| rng.one_in(4)).collect();
+    site.files.extend(corrupt.iter().map(|file| ((*file).to_owned(), b"garbage".to_vec())));
+    site.files.remove("agent/members");
+    site.start(config, rng);
+    site.files.retain(|_, content| content != b"garbage");
+    let file = |event| if let PoolEvent::Unreadable { file, .. } = event { Some(file) } else { None };
+    let notices = site.notices.clone();
+    let mut unreadable: Vec<String> = site.take_pool_events(true).into_iter().filter_map(file).collect();
+    site.notices = notices;
+    unreadable.extend(site.take_pool_events(false).into_iter().filter_map(file));
+    same(RULE, "the unreadable files", &unreadable.iter().map(String::as_str).collect(), &corrupt)?;
+    let binding = model.binding.take().filter(|_| !corrupt.contains(&"agent/datacenters"));
+    let mut told: Vec<Uuid> =
+        (0..2).filter_map(|_| *rng.pick(&[None, None, None, Some(1), Some(2)])).map(Uuid::from_u128).collect();
+    for (number, id) in (20..).zip(&told) {
+        let mut identity = site::server(number).identity();
+        identity.tags.insert(SHARED_TAG.to_owned(), id.to_string());
+        site.gossip(number, false, &[site::alive(identity, 1)]);
+    }
+    told.dedup();
+    // A change in the LAN pool moves the periodic check of the bindings to 100 ms after the change.
+    site.wait(ms(if told.is_empty() { 0 } else { 100 }));
+    let grace = if binding.is_some() { 60 } else { 0 };
+    *model = Name { binding, shared: told.first().copied().filter(|_| told.len() == 1), grace, ..Name::default() };
+    Ok(())
+}
+
+/// Lets servers with different datacenter IDs claim one name.
+pub(super) fn names(rng: &mut Rng) -> CheckOutcome {
+    let own = Uuid::from_u128(9);
+    let config = Config { datacenter_id: Some(own), ..site::wan_server(US, "dc1") };
+    let (mut site, mut model) = (Site::new(&config, rng), Name::default());
+    restart(rng, &mut site, &config, &mut model)?;
+    let first = *rng.pick(&[10, 11, 12]);
+    for incarnation in 1..20 {
+        let (server, step) = (rng.between(first, 13) as usize, rng.below(12));
+        let name = format!("n{server}.dc2");
+        match (step, model.pool.get_mut(&server)) {
+            (0, _) => restart(rng, &mut site, &config, &mut model)?,
+            (1..4, _) => {
+                site.wait(secs(30));
+                model.pool.values_mut().for_each(|it| it.age += 30);
+                model.grace = model.grace.saturating_sub(30);
+            }
+            (4..8, Some(it)) if it.status == Status::Alive => {
+                let (status, claim): (_, fn(&str, u64) -> Message) =
+                    if step < 6 { (Status::Failed, site::dead) } else { (Status::Left, site::left) };
+                it.status = status;
+                site.gossip(server, true, &[claim(&name, incarnation)]);
+            }
+            (_, known) => {
+                let id = rng.pick(&[None, Some(1), Some(2)]).map(Uuid::from_u128);
+                let age = known.filter(|it| it.status == Status::Alive).map_or(0, |it| it.age);
+                model.pool.insert(server, Claimant { id, status: Status::Alive, age });
+                let mut identity = site::wan_identity(server, "dc2");
+                identity.tags.extend(id.map(|id| (DATACENTER_ID_TAG.to_owned(), id.to_string())));
+                identity.tags.extend(IN_MEMORY.contains(&server).then(|| (IN_MEMORY_TAG.to_owned(), "1".to_owned())));
+                site.gossip(server, true, &[site::alive(identity, incarnation)]);
+            }
+        }
+        let (notices, contested) = model.update();
+        let routes: BTreeSet<PeerId> =
+            model.live().filter(|(it, _)| model.accepts(*it)).map(|(it, _)| peer(it)).collect();
+        let bound: Vec<Uuid> = model.binding.iter().map(|(id, _)| *id).collect();
+        let events = site.take_pool_events(true);
+        let us = site.us();
+        let actual =
+            (events, us.servers_of("dc2").into_iter().collect(), us.datacenter_ids().map(|(_, id)| id).collect());
+        same(RULE, format_args!("the notices, routes and bindings for {model:?}"), &actual, &(notices, routes, bound))?;
+        let tag = |tag: &str| us.gossip().member("n5")?.tags.get(tag)?.parse::<Uuid>().ok();
+        same(RULE, "the shared IDs", &[DATACENTER_ID_TAG, SHARED_TAG].map(tag), &[Some(own), contested])?;
+    }
+    site.wait(secs(0));
+    let Some(Ok(Response::Members(members))) = site.call(US, agent::Request::Members { wan: true }) else {
+        return super::holds(RULE, false, "the agent did not list the WAN members");
+    };
+    let marked = members.into_iter().filter(|it| it.tags.contains_key(OTHER_DATACENTER_TAG)).map(|it| it.name);
+    let expected: Vec<String> = model.reported.iter().map(|server| format!("n{server}.dc2")).collect();
+    same(RULE, "the members that are marked as outsiders", &marked.collect(), &expected)
+}
+
+/// Checks that datacenters are ordered by median distance, and are dropped when the server loses its name or its ID.
+pub(super) fn order(rng: &mut Rng) -> CheckOutcome {
+    const RULE: &str = "wan/datacenter-order";
+    let mut config = site::wan_server(US, "dc3");
+    config.wan.iter_mut().for_each(|wan| wan.options.probe_interval = secs(1));
+    let mut site = Site::new(&config, rng);
+    let servers: BTreeMap<usize, &str> =
+        (0..8).map(|_| (rng.between(10, 200) as usize, *rng.pick(&["dc1", "dc2", "dc4"]))).collect();
+    let known: Vec<_> =
+        servers.iter().map(|(number, name)| site::alive(site::wan_identity(*number, name), 1)).collect();
+    site.gossip(10, true, &known);
+    site.wait(secs(*rng.pick(&[4, 10, 10])));
+    let wan = site.us().wan().expect("the server should be in the WAN pool");
+    let mut distances: BTreeMap<&str, Vec<Duration>> = BTreeMap::new();
+    for (number, name) in &servers {
+        let place = wan.coordinate_of(&format!("n{number}.{name}"));
+        distances.entry(name).or_default().push(place.map_or(Duration::MAX, |place| distance(wan.coordinate(), place)));
+    }
+    let mut names: Vec<String> = distances.keys().map(|name| (*name).to_owned()).collect();
+    distances.values_mut().for_each(|all| all.sort_unstable());
+    names.sort_by_key(|name| distances[name.as_str()][distances[name.as_str()].len() / 2]);
+    names.insert(0, "dc3".to_owned());
+    same(
+        RULE,
+        "the datacenters",
+        &site.call(US, catalog::Request::Datacenters),
+        &Some(Ok(Response::Datacenters(names))),
+    )?;
+
+    let (mut rival, holder, has_our_name) = (site::wan_identity(US, "dc3"), address(250, true), rng.one_in(2));
+    rival.address = holder;
+    let expected = if has_our_name {
+        rival.tags = site::wan_identity(250, "dc3").tags;
+        PoolEvent::NameLost { name: rival.name.clone(), holder }
+    } else {
+        "copy.dc3".clone_into(&mut rival.name);
+        PoolEvent::IdLost { holder: rival.name.clone(), at: holder }
+    };
+    site.gossip(10, true, &[site::alive(rival, 1)]);
+    for (to, message) in std::mem::take(&mut site.packets) {
+        if let Message::WhoIs { seq, .. } = message {
+            site.gossip(site::number_at(to), true, &[Message::Known { seq, address: Some(holder) }]);
+        }
+    }
+    site.wait(secs(2));
+    same(RULE, "the notice of a lost conflict", &site.take_pool_events(true).pop(), &Some(expected))?;
+    let routes: usize = distances.keys().map(|name| site.us().servers_of(name).len()).sum();
+    let alone = Some(Ok(Response::Datacenters(vec!["dc3".to_owned()])));
+    same(
+        RULE,
+        "the datacenters after a lost conflict",
+        &(site.call(US, catalog::Request::Datacenters), routes),
+        &(alone, 0),
+    )
+}

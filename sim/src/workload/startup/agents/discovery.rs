@@ -1,0 +1,258 @@
+//! Checks `retry_join` against the discovery guide: the commands, their output, the backoff and the notices.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use lictor_core::api::{Error, agent};
+use lictor_core::config::Retry;
+use lictor_core::discovery;
+use lictor_core::io::{Input, PoolEvent};
+use lictor_core::rng::Rng;
+use lictor_core::time::Duration;
+
+use super::site::{self, Site, US, address, ip, secs};
+use super::{CheckOutcome, RngExt as _, ms, same};
+
+const RULE: &str = "join/retries";
+const COMMAND_REFUSED: &str = "exec= is allowed only in the settings retry_join and retry_join_wan";
+/// The host name in the configuration.
+const HOST: &str = "all_the-servers.test";
+
+/// Draws a command. Also returns the start of its error messages, which may name only the program.
+fn draw_command(rng: &mut Rng) -> (String, String) {
+    let long = "p".repeat(129);
+    let shortened = format!("{}... (129 bytes)", &long[..128]);
+    let prefix = *rng.pick(&["", "", "TOKEN=secret ", "A_1='x y'\t B=\"it's\"\n", "A='$(x);' "]);
+    let (written, program) = *rng.pick(&[
+        ("/bin/list", Some("/bin/list")),
+        ("'my list'", Some("my list")),
+        ("li\"s;\"t", Some("lis;t")),
+        ("'a{b'", Some("a{b")),
+        (long.as_str(), Some(shortened.as_str())),
+        ("A=$(cat secret) list", None),
+        ("A=\"`cat secret`\" list", None),
+        ("A=x\\ secret list", None),
+        ("a-b=secret list", None),
+        ("list;secret", None),
+        ("'list", None),
+    ]);
+    let command = format!("{prefix}{written}{}", rng.pick(&["", " --key secret", "\tsecret | sort"]));
+    let start = program.map_or_else(String::new, |program| format!(" {program:?}"));
+    (command, format!("the discovery command{start}"))
+}
+
+/// Checks the error messages of random commands.
+pub(super) fn messages(rng: &mut Rng) -> CheckOutcome {
+    let (command, start) = draw_command(rng);
+    same("join/command-errors", &command, &discovery::failure(&command, "failed"), &format!("{start} failed"))
+}
+
+/// The expected course of one attempt to join.
+#[derive(Debug, Default)]
+struct Attempt {
+    contacted: BTreeSet<SocketAddr>,
+    own: usize,
+    errors: Vec<String>,
+    command_errors: Vec<String>,
+    /// The time until the last lookup times out.
+    lasts: Duration,
+}
+
+impl Attempt {
+    /// Draws one word of a command's output.
+    fn draw_word(&mut self, rng: &mut Rng, wan: bool) -> String {
+        let other = address(rng.between(10, 13) as usize, wan);
+        let unresolved = |name: &str| format!("Failed to resolve {name}: lookup {name}: no such host");
+        match rng.below(8) {
+            0 => {
+                self.own += 1;
+                ip(US).to_string()
+            }
+            1 => {
+                self.errors.push(COMMAND_REFUSED.to_owned());
+                "exec=other".to_owned()
+            }
+            2 => {
+                let word = "n".repeat(*rng.pick(&[254, 300, 301]));
+                let shown = if word.len() > 300 { format!("{}... (301 bytes)", &word[..300]) } else { word.clone() };
+                self.errors.push(unresolved(&shown));
+                word
+            }
+            3 => {
+                self.contacted.insert(SocketAddr::new(other.ip(), 9));
+                format!("{}:9", other.ip())
+            }
+            _ => {
+                self.contacted.insert(other);
+                other.ip().to_string()
+            }
+        }
+    }
+
+    /// Draws the result of a command. Returns `None` if the driver reports no result.
+    fn draw_output(&mut self, rng: &mut Rng, wan: bool, start: &str) -> Option<Result<Bytes, String>> {
+        let (output, cause) = match rng.below(12) {
+            0 => (None, "timed out"),
+            1 | 2 => (Some(Err("exited with 1".to_owned())), "exited with 1"),
+            3 => (Some(Ok(Bytes::from_static(b" ,\n"))), "printed no addresses"),
+            4 => (Some(Ok(Bytes::from_static(b"\xc3("))), "printed output that is not text"),
+            _ => {
+                let mut words: Vec<String> = (0..=rng.below(3)).map(|_| self.draw_word(rng, wan)).collect();
+                if rng.one_in(10) {
+                    // Only the first 256 addresses count.
+                    self.own += 256 - words.len();
+                    words.resize(256, ip(US).to_string());
+                    words.push(ip(99).to_string());
+                }
+                return Some(Ok(words.join(*rng.pick(&[" ", ",", "\r\n", ",\t"])).into()));
+            }
+        };
+        self.command_errors.push(format!("{start} {cause}"));
+        self.lasts = self.lasts.max(if output.is_none() { secs(35) } else { Duration::ZERO });
+        output
+    }
+
+    /// Draws the result of the lookup of `HOST`. Returns `None` if the driver reports no result.
+    fn draw_lookup(&mut self, rng: &mut Rng, wan: bool) -> Option<Input> {
+        let Some(numbers) = rng.pick(&[None, Some(0..0), Some(0..0), Some(US..US + 2), Some(20..53)]).clone() else {
+            self.errors.push(format!("Failed to resolve {HOST}: lookup {HOST}: i/o timeout"));
+            self.lasts = self.lasts.max(secs(10));
+            return None;
+        };
+        self.errors
+            .extend(numbers.is_empty().then(|| format!("Failed to resolve {HOST}: lookup {HOST}: no such host")));
+        self.own += usize::from(numbers.contains(&US));
+        self.contacted.extend(numbers.clone().take(32).filter(|it| *it != US).map(|it| address(it, wan)));
+        Some(Input::Resolved { name: HOST.to_owned(), addresses: numbers.map(ip).collect() })
+    }
+}
+
+/// Sorts the lines of a failure, because their order is not specified.
+fn sorted(mut event: PoolEvent) -> PoolEvent {
+    if let PoolEvent::RetryFailed { reason, .. } | PoolEvent::GaveUp { reason, .. } = &mut event {
+        let mut lines: Vec<&str> = reason.split("\n* ").collect();
+        lines.sort_unstable();
+        *reason = lines.join("\n* ");
+    }
+    event
+}
+
+/// Plays the driver and the contacted agents for several attempts to join.
+pub(super) fn retries(rng: &mut Rng) -> CheckOutcome {
+    let (wan, has_host, has_leader) = (rng.one_in(2), rng.one_in(3), !rng.one_in(3));
+    let mut commands = vec![draw_command(rng)];
+    commands.extend(rng.one_in(3).then(|| ("second".to_owned(), "the discovery command \"second\"".to_owned())));
+    let mut join: Vec<String> = commands.iter().map(|(command, _)| format!(" exec= {command} ")).collect();
+    join.extend(has_host.then(|| HOST.to_owned()));
+    let (interval, max) = (secs(*rng.pick(&[1, 3, 9])), *rng.pick(&[0, 0, 0, 1, 3]));
+    let mut config = site::wan_server(US, "dc1");
+    config.bootstrap = has_leader.then(|| site::voters(&[US]));
+    match &mut config.wan {
+        Some(pool) if wan => pool.retry = Retry { join, interval, max },
+        _ => (config.gossip.retry_join, config.gossip.retry_interval, config.gossip.retry_max) = (join, interval, max),
+    }
+    let mut site = Site::new(&config, rng);
+    let lookups: Vec<String> =
+        commands.iter().map(|(command, _)| command.clone()).chain(has_host.then(|| HOST.to_owned())).collect();
+    let lookups = BTreeSet::from_iter(lookups);
+    let (mut failures, mut was_joined) = (0, false);
+    for _ in 0..6 {
+        same(RULE, "the lookups of an attempt", &site.lookups.drain(..).collect(), &lookups)?;
+        let mut attempt = Attempt::default();
+        site.feed(US, Input::Discovered { command: "unknown".to_owned(), output: Ok(ip(98).to_string().into()) });
+        for (command, start) in &commands {
+            if let Some(output) = attempt.draw_output(rng, wan, start) {
+                site.feed(US, Input::Discovered { command: command.clone(), output });
+            }
+        }
+        if let Some(input) = has_host.then(|| attempt.draw_lookup(rng, wan)).flatten() {
+            site.feed(US, input);
+        }
+        let (joins, succeeds) = (site.take_joins(), rng.one_in(3));
+        same(RULE, "the contacted addresses", &joins.keys().copied().collect(), &attempt.contacted)?;
+        let mut joined = 0;
+        for (to, seq) in joins {
+            let answers = succeeds && !rng.one_in(3);
+            site.end_join(wan, (to, seq), answers);
+            joined += usize::from(answers);
+            attempt.errors.extend((!answers).then(|| format!("Failed to join {}: dial tcp {to}: refused", to.ip())));
+        }
+        if !attempt.lasts.is_zero() {
+            site.wait(attempt.lasts - ms(1));
+            same(RULE, "the notices before a timeout", &site.take_pool_events(wan), &Vec::new())?;
+            site.wait(ms(1));
+        }
+        let errors = [attempt.command_errors.clone(), attempt.errors].concat();
+        let (mut expected, mut again_in) = (Vec::new(), interval);
+        if joined > 0 || errors.is_empty() {
+            expected.extend(attempt.command_errors.into_iter().map(|reason| PoolEvent::DiscoveryFailed { reason }));
+            expected.extend(
+                (!was_joined || failures > 0).then_some(PoolEvent::RetrySucceeded { contacted: joined + attempt.own }),
+            );
+            (failures, was_joined) = (0, true);
+        } else {
+            failures += 1;
+            let reason = Error::JoinFailed(errors).to_string();
+            again_in = if was_joined || max > 0 { interval } else { interval.min(secs(1 << (failures - 1))) };
+            if !was_joined && (1..=failures).contains(&max) && attempt.own == 0 {
+                expected.push(PoolEvent::GaveUp { attempts: failures, reason });
+            } else if !was_joined || failures == 1 {
+                expected.push(PoolEvent::RetryFailed { attempt: failures, reason, again_in });
+            }
+        }
+        let gives_up = matches!(expected[..], [PoolEvent::GaveUp { .. }]);
+        let texts =
+            |events: Vec<PoolEvent>| events.into_iter().map(|it| sorted(it).to_string()).collect::<BTreeSet<_>>();
+        same(RULE, "the notices of an attempt", &texts(site.take_pool_events(wan)), &texts(expected))?;
+        site.wait(if gives_up { interval * 2 } else { again_in - ms(1) });
+        same(RULE, "the lookups before the next attempt", &site.lookups, &Vec::new())?;
+        if gives_up {
+            return Ok(());
+        }
+        site.wait(ms(1));
+    }
+    let request = agent::Request::Join { addresses: vec!["exec=list".to_owned()], wan };
+    let refusal = Some(Err(Error::JoinFailed(vec![COMMAND_REFUSED.to_owned()])));
+    same(RULE, "the reply to a join with a command", &site.call(US, request), &refusal)
+}
+
+/// Checks that an agent which has joined tries again only while its pool lacks a member that the agent needs.
+pub(super) fn completeness(rng: &mut Rng) -> CheckOutcome {
+    let (wan, has_leader, interval) = (rng.one_in(2), !rng.one_in(3), secs(2));
+    let (mut config, join) = (site::wan_server(US, "dc1"), vec!["exec=list".to_owned()]);
+    config.bootstrap = has_leader.then(|| site::voters(&[US]));
+    match &mut config.wan {
+        Some(pool) if wan => pool.retry = Retry { join, interval, max: 0 },
+        _ => (config.gossip.retry_join, config.gossip.retry_interval) = (join, interval),
+    }
+    let mut site = Site::new(&config, rng);
+    // Each member is unknown (0), alive (1), failed (2) or has left (3).
+    let mut members = [(10, "dc1", 0), (11, "dc2", 0), (12, "dc2", 0), (13, "dc3", 0)];
+    for incarnation in 1..12 {
+        if site.lookups.drain(..).count() > 0 {
+            site.feed(US, Input::Discovered { command: "list".to_owned(), output: Ok(ip(US).to_string().into()) });
+        }
+        let (number, datacenter, state) = &mut members[if wan { rng.below(4) as usize } else { 0 }];
+        *state = *rng.pick(&[1, 1, 2, 3]);
+        let identity = if wan { site::wan_identity(*number, datacenter) } else { site::client(*number).identity() };
+        let ends = [site::dead(&identity.name, incarnation), site::left(&identity.name, incarnation)];
+        site.gossip(*number, wan, &[site::alive(identity, incarnation)]);
+        site.gossip(*number, wan, &ends[..*state - 1]);
+        let has =
+            |name: &str, wanted| members.iter().any(|(_, datacenter, state)| *datacenter == name && *state == wanted);
+        let is_complete = if wan {
+            (has("dc2", 1) || has("dc3", 1)) && ["dc2", "dc3"].into_iter().all(|name| has(name, 1) || !has(name, 2))
+        } else {
+            has_leader && has("dc1", 1)
+        };
+        site.wait(interval);
+        same(
+            RULE,
+            format_args!("the attempts with the members {members:?}"),
+            &site.lookups.len(),
+            &usize::from(!is_complete),
+        )?;
+    }
+    Ok(())
+}

@@ -1,0 +1,218 @@
+//! Runs keyring operations in a small pool, and compares the outcomes and all keyrings with a model.
+
+use std::collections::BTreeMap;
+
+use lictor_core::gossip::message::Message;
+use lictor_core::gossip::{
+    Encryption, Event, Gossip, Key, KeyDecision, KeyError, KeyOperation, KeyOutcome, KeyTerms, Keyring, State, Transmit,
+};
+use lictor_core::rng::Rng;
+use lictor_core::time::Instant;
+
+use super::rig::{self, START, US, address, ms, name};
+use super::{CheckOutcome, RngExt as _, holds, same};
+
+const RULE: &str = "gossip/key-operations";
+/// The number of running members.
+const MEMBERS: usize = 3;
+
+fn key(number: u8) -> Key {
+    Key::new(&vec![number; 16 + 8 * usize::from(number % 3)]).expect("the key length should be valid")
+}
+
+fn draw_operation(rng: &mut Rng, keys: u64) -> (KeyOperation, u8) {
+    let number = rng.below(keys) as u8;
+    let kinds: [fn(Key) -> KeyOperation; 4] =
+        [KeyOperation::Install, KeyOperation::Install, KeyOperation::Use, KeyOperation::Remove];
+    (rng.pick(&kinds)(key(number)), number)
+}
+
+/// Applies an operation to the model of a keyring. Returns whether the keyring has changed.
+fn apply(ring: &mut Vec<u8>, operation: &KeyOperation, key: u8) -> Result<bool, KeyError> {
+    let before = ring.clone();
+    match (operation, ring.contains(&key)) {
+        (KeyOperation::Install(_), false) if ring.len() == 16 => return Err(KeyError::Full),
+        (KeyOperation::Install(_), false) => ring.push(key),
+        (KeyOperation::Use(_), false) => return Err(KeyError::NotInstalled),
+        (KeyOperation::Use(_), true) => ring.sort_by_key(|other| *other != key),
+        (KeyOperation::Remove(_), _) if ring[0] == key => return Err(KeyError::Primary),
+        (KeyOperation::Remove(_), _) => ring.retain(|other| *other != key),
+        _ => {}
+    }
+    Ok(*ring != before)
+}
+
+fn numbers(ring: &Keyring) -> Vec<u8> {
+    ring.keys().iter().map(|key| key.as_bytes()[0]).collect()
+}
+
+/// Changes a keyring that is nearly full.
+pub(super) fn keyring(rng: &mut Rng) -> CheckOutcome {
+    same(RULE, "a keyring without keys", &Keyring::new([]), &Err(KeyError::Empty))?;
+    let mut model: Vec<u8> = (0..15).collect();
+    let mut ring = Keyring::new((0..15).chain([3]).map(key)).expect("15 keys should fit in a keyring");
+    for _ in 0..20 {
+        let (operation, number) = draw_operation(rng, 20);
+        let result = match &operation {
+            KeyOperation::Install(key) => ring.install(key.clone()),
+            KeyOperation::Use(key) => ring.make_primary(key),
+            _ => ring.remove(&key(number)),
+        };
+        let expected = apply(&mut model, &operation, number);
+        same(RULE, operation.name(), &(result, &numbers(&ring)), &(expected, &model))?;
+    }
+    Ok(())
+}
+
+/// A pool whose network has no delay.
+struct Pool {
+    members: Vec<Gossip>,
+    now: Instant,
+    /// The number of packets that the last member still receives.
+    receives: u64,
+    /// The time and the transport of each packet that the last member has missed. `true` stands for a stream.
+    missed: Vec<(Instant, bool)>,
+}
+
+impl Pool {
+    /// Runs the pool until the first member reports the outcome of the operation `id`.
+    fn outcome(&mut self, id: u64) -> Result<KeyOutcome, String> {
+        let (mut outcome, end) = (None, self.now + ms(20_000));
+        while self.now <= end {
+            let mut is_idle = true;
+            for from in 0..MEMBERS {
+                while let Some(event) = self.members[from].poll_event() {
+                    is_idle = false;
+                    match event {
+                        Event::KeyringChanged { revision } => {
+                            self.members[from].handle_keyring_stored(self.now, revision, None);
+                        }
+                        Event::KeysAnswered { id: answered, outcome: found } if answered == id => outcome = Some(found),
+                        _ => {}
+                    }
+                }
+                while let Some(transmit) = self.members[from].poll_transmit() {
+                    is_idle = false;
+                    let is_stream = matches!(transmit, Transmit::Stream { .. });
+                    let (Transmit::Datagram { to, bytes } | Transmit::Stream { to, bytes }) = transmit;
+                    holds(RULE, bytes[5] == 1, "a key message was sent as plaintext")?;
+                    let Some(to) = (0..MEMBERS).find(|member| address(*member) == to) else { continue };
+                    if to == MEMBERS - 1 && self.receives == 0 {
+                        self.missed.push((self.now, is_stream));
+                        continue;
+                    }
+                    self.receives -= u64::from(to == MEMBERS - 1);
+                    // Each packet arrives twice.
+                    self.members[to].handle_datagram(self.now, address(from), &bytes);
+                    if from == US {
+                        self.members[to].handle_stream(self.now, address(from), &bytes);
+                    }
+                }
+            }
+            if is_idle {
+                if let Some(outcome) = outcome {
+                    return Ok(outcome);
+                }
+                self.now = self.members[US].poll_timeout().unwrap_or(Instant::NEVER).min(end + ms(1));
+                self.members[US].handle_timeout(self.now);
+            }
+        }
+        holds(RULE, false, "a keyring operation did not end").map(|()| KeyOutcome::default())
+    }
+
+    /// Checks each member's primary key and set of keys.
+    fn check_rings(&self, subject: &str, model: &[Vec<u8>]) -> CheckOutcome {
+        let sorted = |mut ring: Vec<u8>| {
+            ring[1..].sort_unstable();
+            ring
+        };
+        let rings = self.members.iter().filter_map(|member| Some(sorted(numbers(&member.encryption()?.keyring))));
+        let expected: Vec<Vec<u8>> = model.iter().cloned().map(sorted).collect();
+        same(RULE, format_args!("the keyrings after {subject}"), &rings.collect(), &expected)
+    }
+}
+
+/// Runs one keyring operation. A member may lack a key, stop answering, have failed, or be unknown since a restart.
+pub(super) fn operation(rng: &mut Rng) -> CheckOutcome {
+    let (options, obstacle) = (rig::quiet(), rng.below(8));
+    let (has_failed, has_unmet, is_silent) = (obstacle == 0, obstacle == 1, obstacle == 2 || obstacle == 3);
+    let mut model: Vec<Vec<u8>> =
+        (0..MEMBERS).map(|_| if rng.one_in(6) { vec![0, 2] } else { vec![0, 1, 2] }).collect();
+    let mut records: Vec<_> = (0..MEMBERS).map(|member| rig::record(member, State::Alive)).collect();
+    records.push(rig::record(5, if has_failed { State::Dead } else { State::Left }));
+    let everyone = rig::pack(&options, &[Message::PushPull(rig::state(9, None, records))]);
+    let mut pool = Pool { members: Vec::new(), now: START, receives: u64::MAX, missed: Vec::new() };
+    for (number, ring) in model.iter().enumerate() {
+        let mut member = rig::start(number, &options, rng);
+        member.handle_stream(START, address(9), &everyone);
+        while member.poll_transmit().is_some() {}
+        let keyring = Keyring::new(ring.iter().copied().map(key)).expect("the keyring should be valid");
+        member.encrypt(
+            Encryption { keyring, verify_incoming: rng.one_in(2), verify_outgoing: rng.one_in(2) },
+            rng.bytes(),
+        );
+        pool.members.push(member);
+    }
+    let (operation, number) = if rng.one_in(6) { (KeyOperation::List, 0) } else { draw_operation(rng, 4) };
+    let (is_list, is_install) = (operation == KeyOperation::List, matches!(operation, KeyOperation::Install(_)));
+    let steps = if is_list { 1 } else { 3 - u64::from(is_install) };
+    // A silent member answers the steps before `answered`.
+    let answered = if is_silent { rng.below(steps) } else { u64::MAX };
+    pool.receives = answered;
+    let mut unmet = vec![(name(1), address(7)), (name(8), address(1))];
+    unmet.extend(has_unmet.then(|| (name(6), address(6))));
+    let is_staged = steps == 3 && !is_silent && rng.one_in(2);
+    let id = pool.members[US].begin_keys(START, operation.clone(), &KeyTerms { unmet, is_staged }).unwrap_or(0);
+
+    let (mut errors, mut changed) = (BTreeMap::new(), model.clone());
+    for (member, ring) in changed.iter_mut().enumerate().filter(|(member, _)| *member < MEMBERS - 1 || answered > 0) {
+        errors.extend(apply(ring, &operation, number).err().map(|error| (name(member), error.to_string())));
+    }
+    if is_silent && (answered == 0 || errors.is_empty()) {
+        errors.insert(name(MEMBERS - 1), "no answer within 3s".to_owned());
+        changed[MEMBERS - 1].clone_from(&model[MEMBERS - 1]);
+    }
+    errors.extend(has_failed.then(|| (name(5), "the member has failed".to_owned())));
+    errors.extend(has_unmet.then(|| (name(6), "this agent has received no message".to_owned())));
+    let mut outcome = pool.outcome(id)?;
+    let subject = format!("{} {number}", operation.name());
+    if is_staged && errors.is_empty() {
+        for rings in [&model, &changed] {
+            pool.check_rings(&subject, rings)?;
+            if rng.one_in(3) {
+                pool.members[US].decide_keys(pool.now, id, KeyDecision::TakeBack);
+                same(RULE, "the errors of a rollback", &pool.outcome(id)?.errors, &errors)?;
+                return pool.check_rings("a rollback", &model);
+            }
+            pool.members[US].decide_keys(pool.now, id, KeyDecision::Proceed);
+            if std::ptr::eq(rings, &model) {
+                outcome = pool.outcome(id)?;
+            }
+        }
+    }
+    let agrees = outcome.errors.keys().eq(errors.keys())
+        && outcome.errors.values().zip(errors.values()).all(|(actual, expected)| actual.starts_with(expected));
+    holds(RULE, agrees, format_args!("{subject} failed with {:?}, but expected {errors:?}", outcome.errors))?;
+    same(RULE, "the number of members", &outcome.members, &(MEMBERS + usize::from(has_failed || has_unmet)))?;
+    let mut listed = BTreeMap::new();
+    for number in model.iter().take(if is_list { MEMBERS - usize::from(is_silent) } else { 0 }).flatten() {
+        *listed.entry(*number).or_insert(0) += 1;
+    }
+    same(
+        RULE,
+        "the listed keys",
+        &outcome.keys.iter().map(|(key, count)| (key.as_bytes()[0], *count)).collect(),
+        &listed,
+    )?;
+    if !pool.missed.is_empty() {
+        let resends: Vec<_> = (0..8).map(|attempt| (START + ms(400 * attempt), attempt % 3 == 2)).collect();
+        holds(RULE, pool.missed.starts_with(&resends), format_args!("a request was resent as {:?}", pool.missed))?;
+    }
+    if errors.is_empty() || is_install {
+        model = changed;
+    }
+    pool.check_rings(&subject, &model)?;
+    // The operation has ended, so all 16 slots for operations are free.
+    let accepted = (0..17).filter_map(|_| pool.members[US].query_keys(pool.now, KeyOperation::List)).count();
+    same(RULE, "the number of concurrent operations", &accepted, &16)
+}

@@ -1,0 +1,113 @@
+//! Checks how prepared queries are found and executed.
+
+use lictor_core::api::Error;
+use lictor_core::api::health::Instance;
+use lictor_core::api::prepared::{ExecutedQuery, Failover, Query};
+use lictor_core::prepared::{self, Asking};
+use lictor_core::store::Store;
+
+use super::catalog::{NODES, Rows};
+use super::draw::Draw;
+use super::model::Model;
+use super::reads::{distance, has_meta, has_tag, health_of};
+use super::same;
+use crate::check::CheckOutcome;
+use crate::kernel::rng::RngExt as _;
+use crate::require;
+
+/// Finds a query by its ID, then by its name, and then by the longest matching template.
+fn resolve<'a>(model: &'a Model, name: &str) -> Result<&'a Query, Error> {
+    let name = name.to_lowercase();
+    let by_id = model.queries.values().find(|query| query.id.to_string() == name);
+    if by_id.is_some_and(|query| !query.template.kind.is_empty()) {
+        return Err(Error::BadQuery("prepared query templates can only be resolved up by name, not by ID".to_owned()));
+    }
+    let matching = model.queries.values().filter(|query| {
+        let own = query.name.to_lowercase();
+        !name.is_empty() && if query.template.kind.is_empty() { name == own } else { name.starts_with(&own) }
+    });
+    by_id.or_else(|| matching.max_by_key(|query| query.name.len())).map(|query| &**query).ok_or(Error::NoSuchQuery)
+}
+
+fn matching(rows: &Rows, query: &Query) -> Vec<Instance> {
+    let lookup = &query.service;
+    let allowed: &[&str] = if lookup.only_passing { &["passing"] } else { &["passing", "warning"] };
+    let all = rows.instances(&lookup.service).into_iter().map(|(node, service)| health_of(rows, node, service));
+    all.filter(|it| {
+        let has = |tag: &String| has_tag(&it.service, tag.trim_start_matches('!')) != tag.starts_with('!');
+        !lookup.connect
+            && it
+                .checks
+                .iter()
+                .all(|check| allowed.contains(&&*check.status) || lookup.ignored_checks.contains(&check.id))
+            && has_meta(&it.node.meta, &lookup.node_meta)
+            && has_meta(&it.service.meta, &lookup.service_meta)
+            && lookup.tags.iter().flatten().all(has)
+    })
+    .collect()
+}
+
+fn check_result(rows: &Rows, query: &Query, asking: Asking<'_>, result: &ExecutedQuery) -> CheckOutcome {
+    let mut rest = matching(rows, query);
+    let count = if asking.limit == 0 { rest.len() } else { rest.len().min(asking.limit) };
+    let near = match asking.near.filter(|near| !near.is_empty()).unwrap_or(&query.service.near) {
+        "_agent" => asking.agent,
+        "_ip" => {
+            let address = asking.client.map(|address| address.to_string());
+            rows.nodes.values().find(|node| Some(&node.address) == address.as_ref()).map_or("", |node| &node.name)
+        }
+        near => near,
+    };
+    let is_own = |it: &Instance| it.node.name.eq_ignore_ascii_case(near);
+    let far = |it: &Instance| distance(rows, near, &it.node.name);
+    let starts_near = !rest.iter().any(is_own) || result.instances.first().is_some_and(is_own);
+    let mut is_sorted = true;
+    let total = rest.len();
+    for instance in &result.instances {
+        rest.retain(|other| other != instance);
+        is_sorted &= rest.iter().all(|other| far(instance) <= far(other));
+    }
+    require!(
+        result.instances.len() == count && total - rest.len() == count && starts_near && is_sorted,
+        "tables/execute",
+        [],
+        "{query:?} with {asking:?} returned {:?}, expected the nearest {count} of {:?}",
+        result.instances,
+        matching(rows, query)
+    );
+    let actual = (&result.service, &result.dns_ttl, &*result.datacenter, result.failovers);
+    same("tables/execute", query, &actual, &(&query.service.service, &query.dns_ttl, asking.datacenter, 0))
+}
+
+/// Executes a stored query and a new query, and checks their results.
+pub(super) fn check(store: &Store, draw: &mut Draw<'_>) -> CheckOutcome {
+    let model = draw.model;
+    let (name, agent) = (draw.query_name(), draw.name(&NODES));
+    let asking = Asking {
+        name: &name,
+        limit: *draw.rng.pick(&[0, 0, 1, 2]),
+        near: *draw.rng.pick(&[None, None, Some(""), Some("c"), Some("_ip")]),
+        agent: &agent,
+        client: *draw.rng.pick(&[None, Some([192, 0, 2, 1].into()), Some([192, 0, 2, 2].into())]),
+        datacenter: "dc9",
+    };
+    let expected = resolve(model, &name);
+    let id = expected.clone().map(|query| query.id);
+    same("tables/resolve", &name, &prepared::explain(store, &name).map(|query| query.id), &id)?;
+    match (expected, prepared::execute(store, asking, draw.rng)) {
+        (Ok(query), Ok(result)) => check_result(&model.catalog.rows, query, asking, &result)?,
+        (expected, actual) => same("tables/resolve", &name, &actual.err(), &expected.err())?,
+    }
+    let query = draw.query(uuid::Uuid::nil());
+    check_result(&model.catalog.rows, &query, asking, &prepared::find(store, &query, asking, draw.rng))?;
+
+    let known = ["dc3", "dc1", "dc2"].map(str::to_owned);
+    let named: Vec<String> = (0..draw.rng.below(4)).map(|_| draw.text(&["dc1", "dc2", "dc3", "dc4"])).collect();
+    let nearest = draw.rng.below(5);
+    let mut order: Vec<&str> = Vec::new();
+    for name in known.iter().take(nearest as usize).chain(&named).filter(|name| *name != "dc4") {
+        order.extend((!order.contains(&name.as_str())).then_some(name.as_str()));
+    }
+    let failover = Failover { nearest_n: nearest.cast_signed(), datacenters: Some(named.clone()) };
+    same("tables/failover-order", &failover, &prepared::candidates(&failover, &known), &order)
+}
