@@ -1,13 +1,20 @@
-//! What hostile clients take from others:
+//! Measures how much hostile clients slow down a well-behaved client:
 //!
 //! ```text
 //! cargo bench -p lictor-tests --bench attack -- [SECONDS]
 //! ```
 //!
-//! One server on this machine, first undisturbed and then under all of this at once: 2,000 clients that send a head byte by byte,
-//! 2,000 that do so with a body, 200 whose body of 500 kB lacks its last byte, 300 that never read an answer of 7 MB, half of them of
-//! keys and half of services, and 1 MiB of random bytes a second to every port. Connections that the server closes are opened again.
-//! Then, beside clients that read such lists as fast as they come.
+//! One server runs on this machine. It is measured first without interference, and then under all of these attacks at
+//! the same time:
+//!
+//! - 2,000 clients send a request head one byte at a time.
+//! - 2,000 clients send a request body one byte at a time.
+//! - 200 clients send almost all of a 500 kB body and never finish it.
+//! - 300 clients never read a response of 7 MB. Half of them request keys, and half request services.
+//! - Every port receives 1 MiB of random bytes per second.
+//!
+//! The attackers reopen the connections that the server closes. Finally, the server is measured while clients read the
+//! same large responses as fast as possible.
 
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpStream, UdpSocket};
@@ -18,28 +25,29 @@ use std::time::{Duration, Instant};
 
 use lictor_tests::{Agent, Http, until};
 
-/// Clients of each slow kind, those that do not read each list, and those that never finish.
+/// The numbers of attackers. `SLOW` is the number for each kind of slow request, `UNREAD` for each kind of unread
+/// response, and `UNFINISHED` for incomplete bodies.
 const SLOW: usize = 2_000;
 const UNREAD: usize = 150;
 const UNFINISHED: usize = 200;
 
-/// Clients that read lists, one after the other.
+/// The number of clients that read large responses in a loop.
 const READERS: usize = 16;
 
-/// Values that make up a long answer, and their size.
+/// The number and size of the values in the large key-value response.
 const VALUES: usize = 10;
 const VALUE_BYTES: usize = 512 << 10;
 
-/// Instances of a service that make up a long answer as well, and their tags.
+/// The number of service instances in the large catalog response, and the number of tags on each.
 const INSTANCES: usize = 3_000;
 const TAGS: usize = 20;
 
-/// Long answers.
+/// The request targets that produce large responses.
 const KEYS: &str = "/v1/kv/long/?recurse";
 const SERVICES: &str = "/v1/catalog/service/long";
 
 fn main() {
-    // Cargo adds an option of its own.
+    // Skip non-numeric arguments, because Cargo adds `--bench`.
     let seconds = std::env::args().find_map(|argument| argument.parse().ok()).unwrap_or(10);
     let directory = tempfile::tempdir().expect("a directory");
     let mut options = lictor_tests::agent::server_options(directory.path());
@@ -63,8 +71,8 @@ fn main() {
     measure(&agent, "undisturbed", seconds);
     let stop = Arc::new(AtomicBool::new(false));
     let address = agent.address();
-    let there: [Arc<AtomicUsize>; 5] = Default::default();
-    let [heads, bodies, unread, services, unfinished] = there.each_ref().map(Arc::clone);
+    let open_count: [Arc<AtomicUsize>; 5] = Default::default();
+    let [heads, bodies, unread, services, unfinished] = open_count.each_ref().map(Arc::clone);
     let mut attackers = vec![
         attack(&stop, move || trickle(address, (SLOW, heads), b"GET /v1/kv/x HTTP/1.1\r\nHost: x\r\nX-Slow: ".into())),
         attack(&stop, move || trickle(address, (SLOW, bodies), put(500_000, 0))),
@@ -75,7 +83,7 @@ fn main() {
     for port in agent.ports() {
         attackers.push(attack(&stop, move || noise(SocketAddr::new(address.ip(), port))));
     }
-    let count = || there.iter().map(|there| there.load(Ordering::Relaxed)).sum::<usize>();
+    let count = || open_count.iter().map(|open_count| open_count.load(Ordering::Relaxed)).sum::<usize>();
     until("all attackers are connected", || (count() == 2 * SLOW + 2 * UNREAD + UNFINISHED).then_some(()));
     measure(&agent, "under attack", seconds);
     stop.store(true, Ordering::Relaxed);
@@ -85,7 +93,7 @@ fn main() {
     measure(&agent, "afterwards", seconds);
     for (name, target) in [("beside readers of keys", KEYS), ("beside readers of services", SERVICES)] {
         let stop = Arc::new(AtomicBool::new(false));
-        let read = |_| attack(&stop, move || read_on(address, target));
+        let read = |_| attack(&stop, move || read_repeatedly(address, target));
         let readers: Vec<_> = (0..READERS).map(read).collect();
         measure(&agent, name, seconds);
         stop.store(true, Ordering::Relaxed);
@@ -95,19 +103,19 @@ fn main() {
     }
 }
 
-/// Returns a request for an answer.
+/// Builds a GET request for `target`.
 fn get(target: &str) -> Vec<u8> {
     format!("GET {target} HTTP/1.1\r\nHost: x\r\n\r\n").into_bytes()
 }
 
-/// Returns a request with so much of its body.
+/// Builds a PUT request that declares a body of `length` bytes but contains only `sent` bytes of it.
 fn put(length: usize, sent: usize) -> Vec<u8> {
     let head = format!("PUT /v1/kv/x HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n");
     [head.into_bytes(), vec![b'x'; sent]].concat()
 }
 
-/// Reads an answer again and again.
-fn read_on(address: SocketAddr, target: &'static str) -> impl FnMut() + Send {
+/// Returns a step that requests `target` and reads the whole response, reconnecting if necessary.
+fn read_repeatedly(address: SocketAddr, target: &'static str) -> impl FnMut() + Send {
     let mut connection = None;
     move || {
         let connected = connection.take().map_or_else(|| Http::connect(address), Ok);
@@ -116,7 +124,7 @@ fn read_on(address: SocketAddr, target: &'static str) -> impl FnMut() + Send {
     }
 }
 
-/// Takes one step after the other until it is over. Each returns the next one.
+/// Calls `begin` to create a step, and spawns a thread that repeats the step until `stop` is set.
 fn attack<S: FnMut() + Send + 'static>(stop: &Arc<AtomicBool>, begin: impl FnOnce() -> S) -> thread::JoinHandle<()> {
     let (stop, mut step) = (Arc::clone(stop), begin());
     thread::spawn(move || {
@@ -126,8 +134,13 @@ fn attack<S: FnMut() + Send + 'static>(stop: &Arc<AtomicBool>, begin: impl FnOnc
     })
 }
 
-/// Keeps so many connections open, and tells how many are. Each begins with these bytes, and goes on with one a second.
-fn trickle(address: SocketAddr, (count, there): (usize, Arc<AtomicUsize>), beginning: Vec<u8>) -> impl FnMut() + Send {
+/// Returns a step that keeps `count` connections open and stores their current number in `open_count`. Each connection
+/// sends `beginning`, followed by one byte per second.
+fn trickle(
+    address: SocketAddr,
+    (count, open_count): (usize, Arc<AtomicUsize>),
+    beginning: Vec<u8>,
+) -> impl FnMut() + Send {
     let mut open: Vec<TcpStream> = Vec::new();
     move || {
         let begun = Instant::now();
@@ -142,12 +155,12 @@ fn trickle(address: SocketAddr, (count, there): (usize, Arc<AtomicUsize>), begin
                 open.push(stream);
             }
         }
-        there.store(open.len(), Ordering::Relaxed);
+        open_count.store(open.len(), Ordering::Relaxed);
         thread::sleep(Duration::from_secs(1).saturating_sub(begun.elapsed()));
     }
 }
 
-/// Sends a megabyte of nonsense a second, half of it as datagrams.
+/// Returns a step that sends 1 MiB of random bytes per second, half over UDP and half over TCP.
 fn noise(address: SocketAddr) -> impl FnMut() + Send {
     let socket = UdpSocket::bind((address.ip(), 0)).expect("a socket");
     let mut state = 0x9e37_79b9_7f4a_7c15_u64 ^ u64::from(address.port());
@@ -155,7 +168,7 @@ fn noise(address: SocketAddr) -> impl FnMut() + Send {
         let begun = Instant::now();
         let mut bytes = vec![0; 512 << 10];
         for byte in &mut bytes {
-            // Xorshift: anything but the same each time.
+            // Xorshift is sufficient, because the bytes only need to vary.
             state ^= state << 13;
             state ^= state >> 7;
             state ^= state << 17;
@@ -172,7 +185,7 @@ fn noise(address: SocketAddr) -> impl FnMut() + Send {
     }
 }
 
-/// Prints how an honest client fares that reads and writes small keys.
+/// Prints the latency and the failures of a well-behaved client that reads and writes a small key.
 fn measure(agent: &Agent, name: &str, seconds: u64) {
     let until = Instant::now() + Duration::from_secs(seconds);
     let (mut gets, mut puts, mut refused) = (Vec::new(), Vec::new(), 0);
@@ -204,11 +217,11 @@ fn measure(agent: &Agent, name: &str, seconds: u64) {
             shown.push_str(&format!(" {:.2} ms |", time.as_secs_f64() * 1e3));
         }
     }
-    println!("| {name} |{shown} {refused} | {} MiB |", most_memory(agent) >> 10);
+    println!("| {name} |{shown} {refused} | {} MiB |", peak_memory(agent) >> 10);
 }
 
-/// Returns the most memory that the agent has held, in KiB.
-fn most_memory(agent: &Agent) -> u64 {
+/// Returns the agent's peak resident memory, in KiB.
+fn peak_memory(agent: &Agent) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", agent.id())).unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     line.and_then(|line| line.split_whitespace().next()?.parse().ok()).unwrap_or_default()

@@ -1,10 +1,11 @@
-//! A server that reads each request and answers `true`: the most that warp serves on a machine. `tests/benches/compare` starts it.
+//! A minimal server that reads each request and responds with `true`. It shows the maximum throughput of warp on a
+//! machine. `tests/benches/compare` starts it as a baseline.
 
 use std::net::SocketAddr;
 
 use warp::Filter as _;
 
-/// The agent's allocator.
+/// The same allocator as the agent uses.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

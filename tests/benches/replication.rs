@@ -1,12 +1,13 @@
-//! Measures how long token replication takes, and how long it keeps the primary datacenter from writing:
+//! Measures how long token replication takes, and how long it stalls writes in the primary datacenter:
 //!
 //! ```text
 //! cargo bench -p lictor-tests --bench replication -- [TOKENS]
 //! ```
 //!
-//! Each datacenter has one server. All tokens share a policy of 100 rules. A client writes a key to the primary every 10 ms, first while
-//! nothing else happens and then while a new secondary datacenter replicates. The longest time between two acknowledged writes is an upper
-//! bound on the longest stall of the primary's agent thread.
+//! Each datacenter has one server. All tokens share a policy of 100 rules. A client writes a key to the primary
+//! datacenter every 10 ms, first while the cluster is idle and then while a new secondary datacenter replicates the
+//! tokens. The benchmark measures the longest time between two acknowledged writes. That time is an upper bound on the
+//! longest stall of the primary's agent thread.
 
 use std::fmt::Write as _;
 use std::path::Path;

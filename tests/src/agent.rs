@@ -1,4 +1,4 @@
-//! The binary as a process: started on ports that the system chooses, gone when it is dropped.
+//! Runs `lictor agent` as a child process for tests. The agent listens on ephemeral ports and is killed on drop.
 
 use std::io::{BufRead as _, BufReader, Read};
 use std::net::SocketAddr;
@@ -16,7 +16,8 @@ use crate::http::{Answer, Http};
 use crate::netns::Namespace;
 use crate::wait::until;
 
-/// The options that every agent of these tests has unless it says otherwise: its own machine, and ports that are free.
+/// The default options of test agents, which select the loopback address and ephemeral ports. A test can override each
+/// option.
 const OPTIONS: [&str; 7] = [
     "-bind=127.0.0.1",
     "-client=127.0.0.1",
@@ -37,30 +38,30 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// An agent with further options, once it serves HTTP.
+    /// Starts an agent with `options` in addition to the defaults, and waits until it serves HTTP.
     ///
     /// # Panics
-    /// If it does not come up; with what it said.
+    /// Panics with the agent's output if the agent fails to start.
     #[must_use]
     pub fn start<S: AsRef<str>>(options: &[S]) -> Self {
-        Self::up(Process::agent(options), None)
+        Self::wait_for_startup(Process::agent(options), None)
     }
 
-    /// The same, with a network of its own.
+    /// Starts an agent in a network namespace, and waits until it serves HTTP.
     ///
     /// # Panics
-    /// If it does not come up; with what it said.
+    /// Panics with the agent's output if the agent fails to start.
     #[must_use]
     pub fn start_in<S: AsRef<str>>(namespace: &Namespace, options: &[S]) -> Self {
         let mut command = namespace.command(lictor());
         command.arg("agent").args(with_defaults(options));
-        Self::up(Process::run(command), Some(namespace.clone()))
+        Self::wait_for_startup(Process::run(command), Some(namespace.clone()))
     }
 
-    /// The same, with a limit of open files.
+    /// Starts an agent that may open at most `files` files, and waits until it serves HTTP.
     ///
     /// # Panics
-    /// If it does not come up; with what it said.
+    /// Panics with the agent's output if the agent fails to start.
     #[must_use]
     pub fn start_with_files<S: AsRef<str>>(files: u32, options: &[S]) -> Self {
         let mut command = Command::new("sh");
@@ -68,27 +69,28 @@ impl Agent {
         Self::start_by(command, options)
     }
 
-    /// The same, by a command that runs what its last arguments say.
+    /// Starts an agent through a wrapper `command`, and waits until it serves HTTP. The agent's command line is
+    /// appended to the wrapper's arguments.
     ///
     /// # Panics
-    /// If it does not come up; with what it said.
+    /// Panics with the agent's output if the agent fails to start.
     #[must_use]
     pub fn start_by<S: AsRef<str>>(mut command: Command, options: &[S]) -> Self {
         command.arg(lictor()).arg("agent").args(with_defaults(options));
-        Self::up(Process::run(command), None)
+        Self::wait_for_startup(Process::run(command), None)
     }
 
-    /// The same, of another build.
+    /// Starts an agent from another build's `binary`, and waits until it serves HTTP.
     ///
     /// # Panics
-    /// If it does not come up; with what it said.
+    /// Panics with the agent's output if the agent fails to start.
     #[must_use]
     pub fn start_build<S: AsRef<str>>(binary: &Path, options: &[S]) -> Self {
-        Self::up(Process::agent_of(binary, options), None)
+        Self::wait_for_startup(Process::agent_of(binary, options), None)
     }
 
-    /// Waits until a process is up.
-    fn up(process: Process, namespace: Option<Namespace>) -> Self {
+    /// Waits until the process has printed its HTTP and gossip addresses.
+    fn wait_for_startup(process: Process, namespace: Option<Namespace>) -> Self {
         let (address, gossip) = until("the agent serves HTTP", || {
             let lines = process.output();
             if let Some(addresses) = http_address(&lines).zip(gossip_address(&lines)) {
@@ -100,34 +102,34 @@ impl Agent {
         Self { process, address, gossip, namespace }
     }
 
-    /// An agent that keeps everything in memory.
+    /// Starts an agent in development mode, which keeps all state in memory.
     #[must_use]
     pub fn dev() -> Self {
         Self::start(&["-dev"])
     }
 
-    /// A server of its own on a data directory.
+    /// Starts a single-server cluster that stores its data in `directory`.
     #[must_use]
     pub fn on(directory: &Path) -> Self {
         Self::start(&server_options(directory))
     }
 
-    /// Where it serves HTTP.
+    /// Returns the agent's HTTP address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Where it gossips: what others may join.
+    /// Returns the agent's LAN gossip address, which other agents can join.
     #[must_use]
     pub fn gossip(&self) -> SocketAddr {
         self.gossip
     }
 
-    /// A new connection to it.
+    /// Opens a new HTTP connection to the agent.
     ///
     /// # Panics
-    /// If it does not take it.
+    /// Panics if the connection fails.
     #[must_use]
     pub fn http(&self) -> Http {
         let connection = match &self.namespace {
@@ -137,29 +139,29 @@ impl Agent {
         connection.expect("the agent takes connections")
     }
 
-    /// Whether it takes no connections any more.
+    /// Returns whether the agent has stopped accepting HTTP connections.
     #[must_use]
     pub fn http_is_closed(&self) -> bool {
         Http::connect(self.address).is_err()
     }
 
-    /// Asks once, on a connection of its own.
+    /// Sends one request on a new connection.
     ///
     /// # Panics
-    /// If no answer comes.
+    /// Panics if no response arrives.
     pub fn ask(&self, method: &str, target: &str, body: &[u8]) -> Answer {
         self.http().request(method, target, body).unwrap_or_else(|error| panic!("{method} {target}: {error}"))
     }
 
-    /// Reads once.
+    /// Sends a GET request on a new connection.
     pub fn get(&self, target: &str) -> Answer {
         self.ask("GET", target, b"")
     }
 
-    /// Writes once, and sees that it was written.
+    /// Sends a PUT request and asserts that the write succeeded.
     ///
     /// # Panics
-    /// If it was not.
+    /// Panics unless the response has the status 200 and the body `true`.
     pub fn put(&self, target: &str, body: &[u8]) {
         let answer = self.ask("PUT", target, body);
         assert_eq!((answer.status, answer.text()), (200, "true"), "PUT {target}");
@@ -174,8 +176,8 @@ impl Agent {
         });
     }
 
-    /// Waits until the leader has registered a server in the catalog, which it does some time after its election. Sessions on the
-    /// server's node and lookups of the service `consul` need that. `token` may be empty.
+    /// Waits until the leader has registered a server in the catalog. This happens some time after the election. Until
+    /// then, clients cannot create sessions on the server's node or look up the service `consul`. `token` may be empty.
     pub fn wait_for_catalog(&self, token: &str) {
         until("a server is in the catalog", || {
             let answer = self.get(&format!("/v1/health/service/consul?token={token}"));
@@ -183,7 +185,7 @@ impl Agent {
         });
     }
 
-    /// The TCP ports in its banner.
+    /// Returns the TCP ports that are listed in the agent's startup banner.
     #[must_use]
     pub fn ports(&self) -> Vec<u16> {
         let output = self.output();
@@ -192,57 +194,57 @@ impl Agent {
         words.filter_map(|word| word.parse().ok()).filter(|port| *port > 0).collect()
     }
 
-    /// What it printed so far.
+    /// Returns the agent's output so far.
     #[must_use]
     pub fn output(&self) -> String {
         self.process.output()
     }
 
-    /// Reads nothing that it prints from now on, until the result is dropped.
+    /// Stops reading the agent's output until the returned guard is dropped.
     pub fn leave_output(&self) -> MutexGuard<'_, String> {
         self.process.leave_output()
     }
 
-    /// The process ID.
+    /// Returns the process ID.
     #[must_use]
     pub fn id(&self) -> u32 {
         self.process.id()
     }
 
-    /// Sends it a signal.
+    /// Sends a signal to the agent.
     pub fn signal(&self, signal: Signal) {
         self.process.signal(signal);
     }
 
-    /// Ends it by a signal and waits for its end.
+    /// Sends a signal to the agent and waits for the agent to exit.
     pub fn end(self, signal: Signal) -> ExitStatus {
         self.process.signal(signal);
         self.wait()
     }
 
-    /// Waits for its end.
+    /// Waits for the agent to exit.
     pub fn wait(mut self) -> ExitStatus {
         self.process.wait()
     }
 }
 
-/// The options of a server of its own on a data directory.
+/// Returns the options for a single-server cluster that stores its data in `directory`.
 #[must_use]
 pub fn server_options(directory: &Path) -> Vec<String> {
     vec!["-server".into(), "-bootstrap".into(), format!("-data-dir={}", directory.display())]
 }
 
-/// The address in the line `Client Addr: 127.0.0.1 (HTTP: 40123, …`.
+/// Parses the address in the banner line `Client Addr: 127.0.0.1 (HTTP: 40123, …`.
 fn http_address(output: &str) -> Option<SocketAddr> {
     let line = output.lines().find_map(|line| line.trim_start().strip_prefix("Client Addr: "))?;
     let (hosts, ports) = line.split_once(" (HTTP: ")?;
-    // There may be a unix socket beside it.
+    // The IP address may be followed by a Unix socket.
     let ip = hosts.split(' ').next()?;
     let port = ports.split([',', ')']).next()?;
     format!("{ip}:{port}").parse().ok()
 }
 
-/// The address in the line `Cluster Addr: 127.0.0.1 (LAN: 40124, …`.
+/// Parses the address in the banner line `Cluster Addr: 127.0.0.1 (LAN: 40124, …`.
 fn gossip_address(output: &str) -> Option<SocketAddr> {
     let line = output.lines().find_map(|line| line.trim_start().strip_prefix("Cluster Addr: "))?;
     let (ip, ports) = line.split_once(" (LAN: ")?;
@@ -250,14 +252,14 @@ fn gossip_address(output: &str) -> Option<SocketAddr> {
     format!("{ip}:{port}").parse().ok()
 }
 
-/// Options, and those of all tests that they do not name.
+/// Returns `options`, preceded by the defaults that `options` does not override.
 fn with_defaults<S: AsRef<str>>(options: &[S]) -> Vec<String> {
     let given = |key: &str| options.iter().any(|option| option.as_ref().split('=').next() == Some(key));
     let defaults = OPTIONS.iter().filter(|option| !option.split('=').next().is_some_and(given));
     defaults.copied().chain(options.iter().map(AsRef::as_ref)).map(str::to_owned).collect()
 }
 
-/// A process of the binary, and what it prints. Killed when dropped.
+/// A `lictor` process and its captured output. The process is killed on drop.
 #[derive(Debug)]
 pub struct Process {
     child: Child,
@@ -266,19 +268,19 @@ pub struct Process {
 }
 
 impl Process {
-    /// `lictor agent` with these options besides those of all tests.
+    /// Spawns `lictor agent` with `options` in addition to the defaults.
     ///
     /// # Panics
-    /// If the binary cannot be run.
+    /// Panics if the binary cannot be run.
     #[must_use]
     pub fn agent<S: AsRef<str>>(options: &[S]) -> Self {
         Self::agent_of(lictor(), options)
     }
 
-    /// The same, of another build.
+    /// Spawns an agent from another build's `binary`, with `options` in addition to the defaults.
     ///
     /// # Panics
-    /// If the binary cannot be run.
+    /// Panics if the binary cannot be run.
     #[must_use]
     pub fn agent_of<S: AsRef<str>>(binary: &Path, options: &[S]) -> Self {
         let mut command = Command::new(binary);
@@ -286,10 +288,11 @@ impl Process {
         Self::run(command)
     }
 
-    /// Runs a command that becomes the binary.
+    /// Spawns `command` and captures its output. The command must be the `lictor` binary, or a wrapper that starts the
+    /// binary with `exec`.
     ///
     /// # Panics
-    /// If it cannot be run.
+    /// Panics if the command cannot be run.
     #[must_use]
     pub fn run(mut command: Command) -> Self {
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("lictor can be run");
@@ -301,47 +304,47 @@ impl Process {
         Self { child, output, readers }
     }
 
-    /// What it printed so far.
+    /// Returns the output of the process so far.
     ///
     /// # Panics
-    /// If a reading thread did.
+    /// Panics if a reader thread has panicked.
     #[must_use]
     pub fn output(&self) -> String {
         self.output.lock().expect("the readers do not panic").clone()
     }
 
-    /// Reads nothing that it prints from now on, until the result is dropped.
+    /// Stops reading the output of the process until the returned guard is dropped.
     ///
     /// # Panics
-    /// If a reading thread did.
+    /// Panics if a reader thread has panicked.
     pub fn leave_output(&self) -> MutexGuard<'_, String> {
         self.output.lock().expect("the readers do not panic")
     }
 
-    /// Whether it closed its output, as it does when it ends.
+    /// Returns whether the process has closed its output, which happens when it exits.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.readers.iter().all(thread::JoinHandle::is_finished)
     }
 
-    /// The process ID.
+    /// Returns the process ID.
     #[must_use]
     pub fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// Sends it a signal.
+    /// Sends a signal to the process.
     ///
     /// # Panics
-    /// If there is no such process any more.
+    /// Panics if the process no longer exists.
     pub fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).expect("the process is there");
     }
 
-    /// Waits for its end.
+    /// Waits for the process to exit.
     ///
     /// # Panics
-    /// If it does not end in time.
+    /// Panics if the process does not exit in time.
     pub fn wait(&mut self) -> ExitStatus {
         let status = until("the process ends", || self.child.try_wait().expect("a child can be waited for"));
         for reader in self.readers.drain(..) {
@@ -353,7 +356,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended already: then there is nothing to kill, and nothing wrong.
+        // Ignore errors, because the process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
         if thread::panicking()
@@ -366,7 +369,7 @@ impl Drop for Process {
     }
 }
 
-/// Collects what comes from a pipe, line by line.
+/// Spawns a thread that appends each line from `pipe` to `output`.
 fn follow(pipe: impl Read + Send + 'static, output: &Arc<Mutex<String>>) -> thread::JoinHandle<()> {
     let output = Arc::clone(output);
     thread::spawn(move || {

@@ -1,4 +1,4 @@
-//! The binary under test: the one that belongs to this build, built if it is missing or old.
+//! Locates the `lictor` binary under test, and builds it if it is missing or out of date.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -6,13 +6,13 @@ use std::sync::OnceLock;
 use std::time::SystemTime;
 use std::{env, fs, io};
 
-/// The path of `lictor`.
+/// Returns the path of the `lictor` binary.
 ///
-/// Cargo tells a package's tests where its own binaries are, but not those of others, so it is looked for
-/// beside the test's own directory, which has the same profile.
+/// Cargo tells a test only about the binaries of the test's own package. This function therefore looks for the binary
+/// in the profile directory of the test executable.
 ///
 /// # Panics
-/// If it cannot be built.
+/// Panics if the binary cannot be built.
 pub fn lictor() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| {
@@ -20,36 +20,36 @@ pub fn lictor() -> &'static Path {
         let test = env::current_exe().expect("a test knows its own path");
         let profile = test.ancestors().nth(2).expect("tests lie two levels below their profile");
         let binary = profile.join(format!("lictor{}", env::consts::EXE_SUFFIX));
-        if is_old(&binary) {
+        if is_outdated(&binary) {
             build(profile);
         }
         binary
     })
 }
 
-/// Whether the binary is missing, or some source is younger.
-fn is_old(binary: &Path) -> bool {
+/// Returns whether the binary is missing or older than any source file.
+fn is_outdated(binary: &Path) -> bool {
     let Ok(built) = fs::metadata(binary).and_then(|data| data.modified()) else { return true };
     let workspace = workspace();
     let sources = ["Cargo.toml", "Cargo.lock", "core", "runtime", "http", "cli"];
-    let youngest = sources.iter().filter_map(|source| youngest(&workspace.join(source)).ok()).max();
-    youngest.is_none_or(|youngest| youngest > built)
+    let last_modified = sources.iter().filter_map(|source| last_modified(&workspace.join(source)).ok()).max();
+    last_modified.is_none_or(|last_modified| last_modified > built)
 }
 
-/// When something in `path` was changed last, but for tests.
-fn youngest(path: &Path) -> io::Result<SystemTime> {
+/// Returns the latest modification time of the files under `path`, excluding `tests` directories.
+fn last_modified(path: &Path) -> io::Result<SystemTime> {
     let data = fs::metadata(path)?;
     if !data.is_dir() {
         return data.modified();
     }
-    let mut youngest = SystemTime::UNIX_EPOCH;
+    let mut last_modified = SystemTime::UNIX_EPOCH;
     for entry in fs::read_dir(path)? {
         let entry = entry?;
         if entry.file_name() != "tests" {
-            youngest = youngest.max(self::youngest(&entry.path())?);
+            last_modified = last_modified.max(self::last_modified(&entry.path())?);
         }
     }
-    Ok(youngest)
+    Ok(last_modified)
 }
 
 fn build(profile: &Path) {

@@ -1,7 +1,8 @@
-//! Headless Chromium in a network of its own, which has no way out. `tests/browser/driver.js` drives it by `playwright-core`.
+//! Runs headless Chromium in an isolated network namespace, for tests of web pages. `tests/browser/driver.js` controls
+//! the browser through `playwright-core`.
 //!
-//! It needs `chromium` and `node` on the `PATH`, the packages `playwright-core` and `axe-core` on the `NODE_PATH`, and the right to
-//! make network namespaces. `.ci/run` installs all of them.
+//! The browser needs `chromium` and `node` on the `PATH`, the packages `playwright-core` and `axe-core` on the
+//! `NODE_PATH`, and permission to create network namespaces. `.ci/run` installs the programs and packages.
 //!
 //! ```no_run
 //! let Some(browser) = lictor_tests::browser::Browser::start() else { return };
@@ -21,7 +22,7 @@ use serde_json::{Value, json};
 use crate::netns::{Namespace, Net};
 use crate::wait::TIMEOUT;
 
-/// A running browser. It ends when it is dropped, and its network with it.
+/// A running browser. Dropping it closes the browser and removes its network.
 #[derive(Debug)]
 pub struct Browser {
     driver: RefCell<(Child, BufReader<ChildStdout>)>,
@@ -32,7 +33,7 @@ impl Browser {
     /// Starts a browser. Returns `None` and reports the test as skipped if a prerequisite is missing.
     ///
     /// # Panics
-    /// If the driver cannot be started.
+    /// Panics if the driver cannot be started.
     #[must_use]
     pub fn start() -> Option<Self> {
         let chromium = require("chromium", find_program("chromium"))?;
@@ -51,13 +52,13 @@ impl Browser {
         Some(Self { driver: RefCell::new((driver, answers)), net })
     }
 
-    /// Returns the browser's network, in which servers for it must be started.
+    /// Returns the browser's network namespace. A server must run in this namespace to be reachable from the browser.
     #[must_use]
     pub fn namespace(&self) -> &Namespace {
         self.net.node(0)
     }
 
-    /// Opens a page in a tab that shares nothing with others.
+    /// Opens a page in a new tab that shares no state with other tabs.
     #[must_use]
     pub fn open(&self, url: &str) -> Tab<'_> {
         self.open_with(url, &json!({}))
@@ -71,7 +72,7 @@ impl Browser {
         tab
     }
 
-    /// Has the driver carry out a command, and returns the result. Panics if it fails.
+    /// Sends a command to the driver and returns the result. Panics if the command fails.
     #[track_caller]
     fn command(&self, command: &Value) -> Value {
         self.try_command(command).unwrap_or_else(|error| panic!("{command}: {error}"))
@@ -92,12 +93,13 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // This closes the driver's input, at whose end it closes the browser.
+        // `wait` closes the driver's standard input, which makes the driver close the browser.
         let _ = self.driver.get_mut().0.wait();
     }
 }
 
-/// A tab with a page. Selectors are Playwright's; methods wait for their element, and panic if it does not come.
+/// A browser tab. Selectors use Playwright's syntax. Each method waits for its element, and panics if the element does
+/// not appear.
 #[derive(Debug)]
 pub struct Tab<'b> {
     browser: &'b Browser,
@@ -105,7 +107,8 @@ pub struct Tab<'b> {
 }
 
 impl Tab<'_> {
-    /// Calls a method of Playwright's `Page` with a list of arguments. Returns its result if that is plain data.
+    /// Calls a method of Playwright's `Page` with a list of arguments. Returns the method's result if the result is
+    /// plain data.
     #[track_caller]
     pub fn call(&self, method: &str, arguments: &Value) -> Value {
         self.browser.command(&json!(["page", self.number, method, arguments]))
@@ -143,23 +146,23 @@ impl Tab<'_> {
         self.call("press", &json!([selector, key]));
     }
 
-    /// Returns the value of an expression of JavaScript.
+    /// Evaluates a JavaScript expression and returns its value.
     #[track_caller]
     pub fn evaluate(&self, expression: &str) -> Value {
         self.call("evaluate", &json!([expression]))
     }
 
-    /// Returns the text that an element shows.
+    /// Returns the visible text of an element.
     #[track_caller]
     #[must_use]
     pub fn text(&self, selector: &str) -> String {
         self.call("innerText", &json!([selector])).as_str().unwrap_or_default().to_owned()
     }
 
-    /// Waits until a visible element has `text` within its own, whatever the case.
+    /// Waits until a visible element that matches `selector` contains `text`, ignoring case.
     ///
     /// # Panics
-    /// If none does in time; with the text of the page.
+    /// Panics with the text of the page if no such element appears in time.
     #[track_caller]
     pub fn wait_for_text(&self, selector: &str, text: &str) {
         let wanted = format!("{selector}:has-text({}):visible", json!(text));
@@ -168,24 +171,24 @@ impl Tab<'_> {
         }
     }
 
-    /// Returns the URLs of the requests that are not yet answered in full.
+    /// Returns the URLs of the requests whose responses are not complete yet.
     #[must_use]
     pub fn open_requests(&self) -> Vec<String> {
         self.list("requests")
     }
 
-    /// Checks that no script has failed so far, that nothing was refused by a security policy, and that `axe-core` finds
-    /// nothing that keeps people from using the page.
+    /// Asserts that no script has failed, that no security policy has blocked anything, and that `axe-core` finds no
+    /// accessibility violations.
     ///
     /// # Panics
-    /// With what was found.
+    /// Panics with the list of problems if there are any.
     #[track_caller]
     pub fn assert_sound(&self) {
         let found = [self.list("violations"), self.list("errors")].concat();
         assert!(found.is_empty(), "{}:\n{}", self.call("url", &json!([])), found.join("\n"));
     }
 
-    /// Writes what the window shows to a PNG file.
+    /// Saves a screenshot of the window as a PNG file.
     #[track_caller]
     pub fn screenshot(&self, file: &Path) {
         self.call("screenshot", &json!([{ "path": file }]));
@@ -198,7 +201,7 @@ impl Tab<'_> {
 
 impl Drop for Tab<'_> {
     fn drop(&mut self) {
-        // If the browser has failed, the test has said so already.
+        // Ignore errors: if the browser has failed, the test has already reported the failure.
         let _ = self.browser.try_command(&json!(["close", self.number]));
     }
 }

@@ -1,4 +1,4 @@
-//! A client that outlives restarts of its agent, and remembers what went wrong.
+//! An HTTP client for tests. It reconnects after its agent restarts, and records failed requests.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,7 +15,8 @@ use crate::http::{Answer, Http};
 pub struct Client {
     address: SocketAddr,
     token: String,
-    /// With the step in which it was last used: if it has broken since, the next request notices.
+    /// The open connection, and the test step in which it was last used. The connection may have broken in any later
+    /// step, because a broken connection is detected only by the next request.
     connection: Option<(Http, usize)>,
     step: Arc<AtomicUsize>,
     errors: BTreeMap<Failure, u64>,
@@ -24,14 +25,14 @@ pub struct Client {
 /// A request that did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Failure {
-    /// The status and the text of the answer, or what happened to the connection.
+    /// The status and body of the response, or the connection error.
     pub text: String,
     began: usize,
     ended: usize,
 }
 
 impl Failure {
-    /// The steps of the test during which it may have come about.
+    /// Returns the range of test steps during which the failure may have occurred.
     #[must_use]
     pub fn steps(&self) -> RangeInclusive<usize> {
         self.began..=self.ended
@@ -39,20 +40,21 @@ impl Failure {
 }
 
 impl Client {
-    /// A client without a token.
+    /// Creates a client without an ACL token.
     #[must_use]
     pub fn new(agent: &Agent) -> Self {
         Self::with_token(agent, "", &Arc::default())
     }
 
-    /// A client with a token, which looks at `step` to know what the test does at the moment.
+    /// Creates a client that sends an ACL token. The client reads the test's current step from `step` and records it
+    /// with each failure.
     #[must_use]
     pub fn with_token(agent: &Agent, token: &str, step: &Arc<AtomicUsize>) -> Self {
         let (token, step) = (token.to_owned(), Arc::clone(step));
         Self { address: agent.address(), token, connection: None, step, errors: BTreeMap::new() }
     }
 
-    /// Asks once. `None` if the answer is not a success, or if there is none.
+    /// Sends one request. If there is no response with status 200, records the failure and returns `None`.
     pub fn ask(&mut self, method: &str, target: &str, body: &[u8]) -> Option<Answer> {
         let now = self.step.load(Ordering::SeqCst);
         let began = self.connection.as_ref().map_or(now, |(_, used)| *used);
@@ -80,13 +82,13 @@ impl Client {
         Ok(answer)
     }
 
-    /// Where its agent serves HTTP.
+    /// Returns the HTTP address of the client's agent.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// What went wrong, and how often.
+    /// Returns the recorded failures and how often each one occurred.
     #[must_use]
     pub fn errors(&self) -> &BTreeMap<Failure, u64> {
         &self.errors

@@ -1,4 +1,4 @@
-//! Clusters of several agents, and what they say of each other.
+//! Helpers that build the options of a cluster's agents and query the cluster's membership.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::agent::Agent;
 use crate::wait::until;
 
-/// The options of one of `expect` servers that found a cluster together.
+/// Returns the options for one of `expect` servers that bootstrap a cluster together.
 #[must_use]
 pub fn server_of(expect: usize, name: &str, directory: &Path) -> Vec<String> {
     let mut options = client(name, directory);
@@ -16,31 +16,32 @@ pub fn server_of(expect: usize, name: &str, directory: &Path) -> Vec<String> {
     options
 }
 
-/// The options of an agent that is no server.
+/// Returns the options for a client agent.
 #[must_use]
 pub fn client(name: &str, directory: &Path) -> Vec<String> {
     vec![format!("-node={name}"), format!("-data-dir={}", directory.join(name).display())]
 }
 
-/// An option that binds an agent to an address that no other one has, so that its ports are still free when it returns. On 127.0.0.1, any
-/// connection may take them meanwhile.
+/// Returns a `-bind` option with a loopback address that no other agent uses. This keeps the agent's ports free during
+/// a restart. On 127.0.0.1, any connection could take those ports while the agent is down.
 #[must_use]
 pub fn own_address() -> String {
     static NEXT: AtomicU8 = AtomicU8::new(1);
     format!("-bind=127.0.72.{}", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Options, and whom to join.
+/// Returns `options` plus a `-join` option for the given agent.
 #[must_use]
 pub fn joining(mut options: Vec<String>, whom: &Agent) -> Vec<String> {
     options.push(format!("-join={}", whom.gossip()));
     options
 }
 
-/// What `lictor members` calls the status of a member, as an agent knows it; nothing if it does not know it.
+/// Returns the status of the member `name` as seen by `agent`, using the same words as `lictor members`. Returns `None`
+/// if the agent does not know the member.
 ///
 /// # Panics
-/// If the agent does not answer, or with something else.
+/// Panics if the agent does not respond with a list of members.
 #[must_use]
 pub fn status(agent: &Agent, name: &str) -> Option<&'static str> {
     let members = agent.get("/v1/agent/members").json();
@@ -50,14 +51,14 @@ pub fn status(agent: &Agent, name: &str) -> Option<&'static str> {
     number.and_then(|number| names.get(number)).copied()
 }
 
-/// Waits until an agent sees all these members alive.
+/// Waits until `agent` reports all members in `names` as alive.
 pub fn wait_for_members(agent: &Agent, names: &[&str]) {
     for name in names {
         until(&format!("{name} is alive"), || (status(agent, name) == Some("alive")).then_some(()));
     }
 }
 
-/// The state of a node's check in the catalog, as an agent gets it from the servers.
+/// Returns the status of a node's check in the catalog, queried through `agent`.
 #[must_use]
 pub fn check_state(agent: &Agent, node: &str, check: &str) -> Option<String> {
     let answer = agent.get(&format!("/v1/health/node/{node}"));
@@ -69,57 +70,64 @@ pub fn check_state(agent: &Agent, node: &str, check: &str) -> Option<String> {
     check["Status"].as_str().map(str::to_owned)
 }
 
-/// Raft's members as an agent gets them from the leader: name, address, whether they vote; by name. Nothing if there is no
-/// answer at the moment.
-#[must_use]
-pub fn raft_members(agent: &Agent) -> Option<Vec<(String, String, bool)>> {
+/// A server in the raft configuration.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Peer {
+    name: String,
+    /// Distinguishes a server that lost its data from its predecessor, which has the same name and address.
+    id: String,
+    address: String,
+    is_voter: bool,
+}
+
+/// Returns the raft peers, sorted by name. Queries the leader through `agent`, and returns `None` if the request fails.
+fn raft_peers(agent: &Agent) -> Option<Vec<Peer>> {
     let answer = agent.get("/v1/operator/raft/configuration");
     if answer.status != 200 {
         return None;
     }
-    let shown = answer.json();
-    let text = |server: &Value, key: &str| server[key].as_str().map(str::to_owned);
-    let members = shown["Servers"].as_array()?.iter();
-    let mut members: Vec<_> = members
-        .map(|server| Some((text(server, "Node")?, text(server, "Address")?, server["Voter"].as_bool()?)))
-        .collect::<Option<_>>()?;
-    members.sort();
-    Some(members)
+    let peer = |server: &Value| {
+        let text = |key: &str| server[key].as_str().map(str::to_owned);
+        let is_voter = server["Voter"].as_bool()?;
+        Some(Peer { name: text("Node")?, id: text("ID")?, address: text("Address")?, is_voter })
+    };
+    let mut peers: Vec<_> = answer.json()["Servers"].as_array()?.iter().map(peer).collect::<Option<_>>()?;
+    peers.sort();
+    Some(peers)
 }
 
-/// Waits until exactly these servers vote, at their addresses, and nobody else is there. By name.
+/// Waits until the raft configuration consists of exactly `servers`, each as a voter with its current name, ID and
+/// address. Also waits until `agent` has learned the IDs through gossip.
 ///
 /// # Panics
-/// If that does not come; with what was there.
+/// Panics if that does not happen in time.
 pub fn wait_for_voters(agent: &Agent, servers: &[&Agent]) {
-    // One that has come back under another ID looks like its former self until the pool knows better.
-    let id = |member: &Value| Some((member["Name"].as_str()?.to_owned(), member["Tags"]["id"].as_str()?.to_owned()));
-    let ids: Vec<_> = servers.iter().map(|server| id(&server.get("/v1/agent/self").json()["Member"])).collect();
-    until("the pool knows the servers by their IDs", || {
-        let members = agent.get("/v1/agent/members").json();
-        let known: Vec<_> = members.as_array()?.iter().map(id).collect();
-        ids.iter().all(|id| id.is_some() && known.contains(id)).then_some(())
-    });
     let mut wanted: Vec<_> = servers.iter().map(|server| voter(server)).collect();
     wanted.sort();
-    let names: Vec<_> = wanted.iter().map(|(name, ..)| name.as_str()).collect();
+    until("the pool knows the servers by their IDs", || {
+        let members = agent.get("/v1/agent/members").json();
+        let members = members.as_array()?;
+        let is_known = |peer: &Peer| members.iter().any(|it| it["Name"] == peer.name && it["Tags"]["id"] == peer.id);
+        wanted.iter().all(is_known).then_some(())
+    });
+    let names: Vec<_> = wanted.iter().map(|peer| peer.name.as_str()).collect();
     let what = format!("raft's members are {}", names.join(", "));
-    until(&what, || (raft_members(agent).as_ref() == Some(&wanted)).then_some(()));
+    until(&what, || (raft_peers(agent).as_ref() == Some(&wanted)).then_some(()));
 }
 
-/// A server as it appears among raft's members once it votes.
-fn voter(server: &Agent) -> (String, String, bool) {
+/// Returns the entry that `server` has in the raft configuration once it is a voter.
+fn voter(server: &Agent) -> Peer {
     let shown = server.get("/v1/agent/self").json();
     let member = &shown["Member"];
     let text = |value: &Value| value.as_str().expect("a text").to_owned();
     let address = format!("{}:{}", text(&member["Addr"]), text(&member["Tags"]["port"]));
-    (text(&member["Name"]), address, true)
+    Peer { name: text(&member["Name"]), id: text(&member["Tags"]["id"]), address, is_voter: true }
 }
 
-/// Which of the servers leads, as an agent gets it from them.
+/// Returns the index of the leader in `servers`, as reported by `agent`.
 #[must_use]
 pub fn leader(agent: &Agent, servers: &[Agent]) -> Option<usize> {
     let address = agent.get("/v1/status/leader");
     let address = address.json();
-    servers.iter().position(|server| address == voter(server).1.as_str())
+    servers.iter().position(|server| address == voter(server).address.as_str())
 }

@@ -1,4 +1,4 @@
-//! A client that sends the bytes it is given.
+//! A minimal HTTP/1.1 client for tests, which sends exactly the bytes that it is given.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -15,47 +15,47 @@ pub struct Http {
     unread: Vec<u8>,
 }
 
-/// What came back.
+/// An HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
     /// The status code.
     pub status: u16,
-    /// Status line and headers.
+    /// The status line and the headers.
     pub head: String,
     /// The body.
     pub body: Vec<u8>,
 }
 
 impl Answer {
-    /// The body as text.
+    /// Returns the body as text.
     ///
     /// # Panics
-    /// If it is not UTF-8.
+    /// Panics if the body is not valid UTF-8.
     #[must_use]
     pub fn text(&self) -> &str {
         std::str::from_utf8(&self.body).expect("a body that is text")
     }
 
-    /// The body as JSON.
+    /// Parses the body as JSON.
     ///
     /// # Panics
-    /// If it is none.
+    /// Panics if the body is not valid JSON.
     #[must_use]
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 
-    /// A header's value, if it is there.
+    /// Returns the value of the header `name`, if present.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         let mut headers = self.head.lines().skip(1).filter_map(|line| line.split_once(": "));
         headers.find(|(n, _)| n.eq_ignore_ascii_case(name)).map(|(_, value)| value)
     }
 
-    /// `X-Consul-Index`.
+    /// Returns the value of the `X-Consul-Index` header.
     ///
     /// # Panics
-    /// If it is missing or no number.
+    /// Panics if the header is missing or is not a number.
     #[must_use]
     pub fn index(&self) -> u64 {
         self.header("x-consul-index").and_then(|index| index.parse().ok()).expect("an answer with an index")
@@ -63,10 +63,10 @@ impl Answer {
 }
 
 impl Http {
-    /// Connects.
+    /// Opens a connection to `address`.
     ///
     /// # Errors
-    /// If nobody listens there.
+    /// Fails if the connection is refused or times out.
     pub fn connect(address: SocketAddr) -> io::Result<Self> {
         let stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
         stream.set_nodelay(true)?;
@@ -74,44 +74,44 @@ impl Http {
         Ok(Self { stream, unread: Vec::new() })
     }
 
-    /// Sends a request and reads the answer.
+    /// Sends a request and reads the response.
     ///
     /// # Errors
-    /// If the connection breaks.
+    /// Fails if the connection breaks or times out, or if the response is malformed.
     pub fn request(&mut self, method: &str, target: &str, body: &[u8]) -> io::Result<Answer> {
         self.send(method, target, body)?;
         self.read()
     }
 
-    /// Sends a request, and leaves its answer to be read later.
+    /// Sends a request without reading the response.
     ///
     /// # Errors
-    /// If the connection breaks.
+    /// Fails if the connection breaks.
     pub fn send(&mut self, method: &str, target: &str, body: &[u8]) -> io::Result<()> {
         let head = format!("{method} {target} HTTP/1.1\r\nHost: lictor\r\nContent-Length: {}\r\n\r\n", body.len());
         self.write(&[head.as_bytes(), body].concat())
     }
 
-    /// Sends bytes as they are.
+    /// Sends raw bytes.
     ///
     /// # Errors
-    /// If the connection breaks.
+    /// Fails if the connection breaks.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.stream.write_all(bytes)
     }
 
-    /// Says that nothing more will be sent.
+    /// Shuts down the write half of the connection.
     ///
     /// # Errors
-    /// If the connection is broken.
+    /// Fails if the connection is broken.
     pub fn finish_writing(&mut self) -> io::Result<()> {
         self.stream.shutdown(Shutdown::Write)
     }
 
-    /// Whether nothing has come yet, after waiting for a little.
+    /// Waits for up to `span`, and returns `true` if no data arrived in that time.
     ///
     /// # Panics
-    /// If the connection is broken.
+    /// Panics if the connection is broken.
     pub fn is_silent(&mut self, span: Duration) -> bool {
         self.stream.set_read_timeout(Some(span)).expect("a connection");
         let silent = self.fill().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
@@ -119,10 +119,10 @@ impl Http {
         silent
     }
 
-    /// Reads the next answer.
+    /// Reads the next response.
     ///
     /// # Errors
-    /// If the connection breaks first.
+    /// Fails if the connection breaks or times out, or if the response is malformed.
     pub fn read(&mut self) -> io::Result<Answer> {
         let end = loop {
             match self.unread.windows(4).position(|window| window == b"\r\n\r\n") {
@@ -147,7 +147,7 @@ impl Http {
         Ok(answer)
     }
 
-    /// A body in chunks. One that is cut off before its last chunk is an error.
+    /// Reads a body in chunked encoding. Fails if the body ends before its last chunk.
     fn read_chunks(&mut self) -> io::Result<Vec<u8>> {
         let malformed = || io::Error::from(io::ErrorKind::InvalidData);
         let mut body = Vec::new();

@@ -1,4 +1,4 @@
-//! The binary as it is installed on a machine: on the `PATH`, under the names `lictor` and `consul`.
+//! Sets up the binary like an installed program: on the `PATH`, under the names `lictor` and `consul`.
 
 use std::ffi::OsStr;
 use std::os::unix::fs::symlink;
@@ -14,7 +14,8 @@ use crate::binary::lictor;
 use crate::http::{Answer, Http};
 use crate::wait::until;
 
-/// A temporary directory with the subdirectories `bin`, which has the binary under both names, and `tmp`.
+/// A temporary directory with the subdirectories `bin` and `tmp`. `bin` contains the binary under the names `lictor`
+/// and `consul`.
 #[derive(Debug)]
 pub struct Installed(TempDir);
 
@@ -22,7 +23,7 @@ impl Installed {
     /// Creates the directory.
     ///
     /// # Panics
-    /// If the file system refuses.
+    /// Panics if a directory or a symbolic link cannot be created.
     #[must_use]
     pub fn create() -> Self {
         let installed = Self(tempfile::tempdir().expect("a temporary directory"));
@@ -64,7 +65,7 @@ impl Installed {
     }
 }
 
-/// Waits for the end of a process, and returns its exit status and output.
+/// Waits for a process to exit, and returns its exit status and output.
 #[must_use]
 pub fn finished(mut process: Process) -> (Option<i32>, String) {
     (process.wait().code(), process.output())
@@ -73,7 +74,7 @@ pub fn finished(mut process: Process) -> (Option<i32>, String) {
 /// Waits until `process` has written the ready file `path`, and returns its content.
 ///
 /// # Panics
-/// If the process ends first, or the file is ever incomplete.
+/// Panics if the process exits first, or if the file is ever seen incomplete.
 #[must_use]
 pub fn ready_file(process: &Process, path: &Path) -> Value {
     until("the ready file exists", || {
@@ -86,7 +87,7 @@ pub fn ready_file(process: &Process, path: &Path) -> Value {
 /// Sends one request to the HTTP address in a ready file.
 ///
 /// # Panics
-/// If there is no response.
+/// Panics if there is no response.
 pub fn ask(ready: &Value, method: &str, target: &str, body: &[u8]) -> Answer {
     let address = ready["http"].as_str().and_then(|address| address.parse().ok()).expect("an HTTP address");
     Http::connect(address).and_then(|mut http| http.request(method, target, body)).expect("a response")

@@ -1,7 +1,7 @@
-//! The harness of the end-to-end tests: the real binary as a real process, and a client that says to it
-//! exactly what a test wants said.
+//! The harness for the end-to-end tests. It runs the real binary as a process, and provides an HTTP client that sends
+//! exactly the requests that a test specifies.
 //!
-//! Nothing here knows the crates that the binary is made of: the tests see what a user sees.
+//! The harness does not depend on the binary's crates, so the tests see only what a user sees.
 
 pub mod agent;
 pub mod binary;

@@ -1,4 +1,4 @@
-//! Clients that work in the background, such as a steady load of writes, and what became of their requests.
+//! Background workloads for tests and benchmarks, such as a steady stream of writes, and their results.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -8,20 +8,20 @@ use std::time::{Duration, Instant};
 use crate::agent::Agent;
 use crate::client::Client;
 
-/// How often a key is written, if the answers come in time.
+/// The interval between writes. A slow response delays the next write.
 const PACE: Duration = Duration::from_millis(10);
 
-/// Something that takes turns on a thread of its own until it is stopped.
+/// A worker that runs periodically on a background thread until it is stopped.
 #[derive(Debug)]
 pub struct Background<T> {
     stop: Arc<AtomicBool>,
-    /// Locked during each turn.
+    /// A lock that the thread holds during each iteration.
     turn: Arc<Mutex<()>>,
     worker: Option<JoinHandle<T>>,
 }
 
 impl<T: Send + 'static> Background<T> {
-    /// Has `worker` take a turn each `pace`.
+    /// Spawns a thread that calls `turn` on `worker` once every `pace`.
     #[must_use]
     pub fn start(pace: Duration, mut worker: T, mut turn: impl FnMut(&mut T) + Send + 'static) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
@@ -34,7 +34,7 @@ impl<T: Send + 'static> Background<T> {
                     let _turn = locked.lock().expect("whoever pauses it does not panic");
                     turn(&mut worker);
                 }
-                // Whoever was held up does not make up for it: the pace is a pace, not a debt.
+                // After a delay, skip the missed iterations instead of catching up.
                 next = (next + pace).max(Instant::now());
                 thread::sleep(next.saturating_duration_since(Instant::now()));
             }
@@ -43,23 +43,23 @@ impl<T: Send + 'static> Background<T> {
         Self { stop, turn: lock, worker: Some(thread) }
     }
 
-    /// Waits for the end of its turn, and lets it take none until the result is dropped.
+    /// Waits for the current iteration to finish, and pauses the worker until the returned guard is dropped.
     ///
     /// # Panics
-    /// If the worker did.
+    /// Panics if the worker has panicked.
     pub fn pause(&self) -> MutexGuard<'_, ()> {
         self.turn.lock().expect("the worker does not panic")
     }
 
-    /// Lets it end with the turn that it is taking.
+    /// Signals the worker to stop after its current iteration, without waiting.
     pub fn end(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 
-    /// Ends it.
+    /// Stops the thread, waits for it to exit, and returns the worker.
     ///
     /// # Panics
-    /// If the worker did.
+    /// Panics if the worker has panicked.
     #[must_use]
     pub fn stop(mut self) -> T {
         self.end();
@@ -69,12 +69,12 @@ impl<T: Send + 'static> Background<T> {
 
 impl<T> Drop for Background<T> {
     fn drop(&mut self) {
-        // The test has failed: the worker must not go on without it.
+        // If the test has failed, the worker must not keep running.
         self.stop.store(true, Ordering::Relaxed);
     }
 }
 
-/// A client that writes one key after the other, each once.
+/// A background client that writes a sequence of keys, each exactly once.
 #[derive(Debug)]
 pub struct Load(Background<Writer>);
 
@@ -87,25 +87,25 @@ struct Writer {
     last: Instant,
 }
 
-/// What it has seen.
+/// The results of a `Load`.
 #[derive(Debug, Default)]
 pub struct Written {
     /// The numbers of the keys whose writes were acknowledged.
     pub acknowledged: Vec<u64>,
-    /// How many were not.
+    /// The number of writes that were not acknowledged.
     pub refused: u64,
     /// The longest time between two acknowledgements.
     pub longest_pause: Duration,
 }
 
 impl Load {
-    /// Writes `load/0`, `load/1` and so on through an agent until it is told to stop.
+    /// Starts writing the keys `load/0`, `load/1` and so on through `agent`, until stopped.
     #[must_use]
     pub fn start(agent: &Agent) -> Self {
         Self::by(Client::new(agent), "load")
     }
 
-    /// The same by a client of the test's, and in another folder.
+    /// Starts writing numbered keys under the prefix `folder` with `client`, until stopped.
     #[must_use]
     pub fn by(client: Client, folder: &str) -> Self {
         let (written, last) = (Written::default(), Instant::now());
@@ -116,24 +116,24 @@ impl Load {
         ))
     }
 
-    /// Writes nothing until the result is dropped.
+    /// Pauses the writes until the returned guard is dropped.
     pub fn pause(&self) -> MutexGuard<'_, ()> {
         self.0.pause()
     }
 
-    /// The value of a key.
+    /// Returns the value that is written to the key with this number.
     #[must_use]
     pub fn value(number: u64) -> String {
         format!("value {number}")
     }
 
-    /// Ends it.
+    /// Stops the writes and returns the results.
     #[must_use]
     pub fn stop(self) -> Written {
         self.stop_client().0
     }
 
-    /// Ends it, and gives the client back.
+    /// Stops the writes, and returns the results and the client.
     #[must_use]
     pub fn stop_client(self) -> (Written, Client) {
         let mut writer = self.0.stop();

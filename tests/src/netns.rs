@@ -1,6 +1,7 @@
-//! Networks of their own, one for each agent, that can be cut and made to lose what they carry: namespaces of the Linux
-//! kernel, joined by a switch that has a namespace too. Nothing of the machine's own network is touched, and with
-//! the namespaces all goes that is in them.
+//! Virtual networks for tests, which can be partitioned and can drop packets.
+//!
+//! Each agent gets a Linux network namespace. A virtual switch in a separate namespace connects the agents. The host's
+//! network is not modified, and deleting the namespaces removes everything in them.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -17,14 +18,14 @@ use tempfile::TempDir;
 
 use crate::wait::until;
 
-/// A network of its own: an interface for itself (`lo`) and, in a [`Net`], one to the others (`eth0`).
+/// A network namespace. It has a loopback interface (`lo`) and, in a [`Net`], an interface to the other nodes (`eth0`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Namespace {
     name: String,
 }
 
 impl Namespace {
-    /// A command that runs a program in it.
+    /// Returns a command that runs `program` in this namespace.
     #[must_use]
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new("ip");
@@ -32,13 +33,13 @@ impl Namespace {
         command
     }
 
-    /// Does something in it. Sockets that are made there belong to it for good.
+    /// Runs `act` in this namespace. Sockets that `act` creates stay in the namespace afterwards.
     ///
     /// # Panics
-    /// If the namespace is gone, or `act` panics.
+    /// Panics if the namespace no longer exists, or if `act` panics.
     pub fn within<T: Send>(&self, act: impl FnOnce() -> T + Send) -> T {
         let file = File::open(Path::new("/run/netns").join(&self.name)).expect("the namespace is there");
-        // Only the thread moves, and it ends with this.
+        // Only this temporary thread enters the namespace.
         let moved = || {
             move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network)).expect("we may enter it");
             act()
@@ -47,7 +48,7 @@ impl Namespace {
     }
 }
 
-/// A switch and those who are connected to it. Removed when it is dropped, with all that it is made of.
+/// A virtual switch and the nodes that are connected to it. Dropping the network deletes all its namespaces.
 #[derive(Debug)]
 pub struct Net {
     switch: Namespace,
@@ -55,10 +56,10 @@ pub struct Net {
     line: Option<Line>,
 }
 
-/// The names of a switch's sides. All nodes begin on the first.
+/// The names of the switch's two sides, each of which is a bridge. All nodes start on the first side.
 const SIDES: [&str; 2] = ["one", "other"];
 
-/// A slow line between the sides of a switch: the programs that carry it, which end with it.
+/// A slow link between the two sides of a switch. Dropping the link kills the programs that implement it.
 #[derive(Debug)]
 struct Line {
     programs: Vec<Child>,
@@ -68,7 +69,7 @@ struct Line {
 impl Drop for Line {
     fn drop(&mut self) {
         for program in &mut self.programs {
-            // One that has ended is no reason to fail.
+            // Ignore errors, because the program may have exited already.
             let _ = program.kill();
             let _ = program.wait();
         }
@@ -76,24 +77,25 @@ impl Drop for Line {
 }
 
 impl Net {
-    /// Creates a network as [`new`](Self::new) does. Returns `None` and reports the test as skipped if that is not possible.
+    /// Creates a network as [`new`](Self::new) does. If the network cannot be created, reports the test as skipped and
+    /// returns `None`.
     #[must_use]
     pub fn require(nodes: usize) -> Option<Self> {
         require("ip", find_program("ip"))?;
         require("network-namespaces", Self::new(nodes))
     }
 
-    /// A network of so many, who have the addresses that [`address`](Self::address) tells.
+    /// Creates a network of `nodes` nodes. [`address`](Self::address) returns their addresses.
     ///
     /// # Errors
-    /// Why there can be none here: no right to make one, no tool for it, or a kernel without it.
+    /// Fails if the process lacks the privileges, the `ip` tool is missing, or the kernel lacks support.
     pub fn new(nodes: usize) -> Result<Self, String> {
         static MADE: AtomicU32 = AtomicU32::new(0);
         let prefix = format!("lictor-{}-{}", process::id(), MADE.fetch_add(1, Ordering::Relaxed));
         let namespace = |name: &str| Namespace { name: format!("{prefix}-{name}") };
         let switch = namespace("switch");
         ip(&["netns", "add", &switch.name])?;
-        // From here on it is removed, whatever happens.
+        // From here on, dropping `net` cleans up after any failure.
         let mut net = Self { switch, nodes: Vec::new(), line: None };
         for side in SIDES {
             net.on_switch(&["link", "add", side, "type", "bridge"])?;
@@ -113,33 +115,35 @@ impl Net {
         Ok(net)
     }
 
-    /// The address of a node.
+    /// Returns the IP address of a node.
     #[must_use]
     pub fn address(number: usize) -> String {
         format!("10.77.0.{}", number + 1)
     }
 
-    /// The namespace of a node.
+    /// Returns the namespace of a node.
     ///
     /// # Panics
-    /// If there is none.
+    /// Panics if there is no such node.
     #[must_use]
     pub fn node(&self, number: usize) -> &Namespace {
         &self.nodes[number]
     }
 
-    /// Cuts these off from all others, unless there is a line to them. They still reach each other.
+    /// Partitions the given nodes from all others. The given nodes can still reach each other. Traffic can also still
+    /// cross a link that was added with `lay_line`.
     ///
     /// # Panics
-    /// If the tool fails.
+    /// Panics if the `ip` command fails.
     pub fn cut_off(&self, numbers: &[usize]) {
         self.connect(numbers, SIDES[1]);
     }
 
-    /// Lays a line to those who are cut off. What goes over it arrives after `delay`.
+    /// Adds a link between the two sides of the partition. The link delays packets by `delay`.
     ///
     /// # Errors
-    /// If the device `/dev/net/tun` cannot be opened. The caller must check that `vde_switch` and `wirefilter` are installed.
+    /// Fails if the device `/dev/net/tun` cannot be opened. The caller must check that `vde_switch` and `wirefilter`
+    /// are installed.
     pub fn lay_line(&mut self, delay: Duration) -> Result<(), String> {
         File::options()
             .read(true)
@@ -149,7 +153,7 @@ impl Net {
         let sockets = tempfile::tempdir().map_err(|error| error.to_string())?;
         let socket = |side: &str| sockets.path().join(side).display().to_string();
         let mut programs = Vec::new();
-        // They end once nobody can type commands to them.
+        // These programs exit when their standard input is closed, so keep it open.
         let mut start = |mut command: Command| {
             command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
             programs.push(command.spawn().map_err(|error| format!("{command:?}: {error}"))?);
@@ -171,18 +175,18 @@ impl Net {
         Ok(())
     }
 
-    /// Cuts the line, or mends it.
+    /// Takes the link from `lay_line` down, or brings it back up.
     ///
     /// # Panics
-    /// If the tool fails.
+    /// Panics if the `ip` command fails.
     pub fn cut_line(&self, is_cut: bool) {
         self.on_switch(&["link", "set", &tap(SIDES[0]), if is_cut { "down" } else { "up" }]).expect("there is a line");
     }
 
-    /// Connects these to those who are not cut off.
+    /// Reconnects the given nodes to the nodes that are not cut off.
     ///
     /// # Panics
-    /// If the tool fails.
+    /// Panics if the `ip` command fails.
     pub fn heal(&self, numbers: &[usize]) {
         self.connect(numbers, SIDES[0]);
     }
@@ -193,10 +197,10 @@ impl Net {
         }
     }
 
-    /// From now on so many percent of what each node sends get lost.
+    /// Makes every node drop `percent` percent of its outgoing packets.
     ///
     /// # Errors
-    /// Why this kernel cannot do that.
+    /// Fails if the kernel cannot emulate packet loss.
     pub fn lose(&self, percent: u32) -> Result<(), String> {
         self.nodes.iter().try_for_each(|node| lose(node, percent))
     }
@@ -210,29 +214,30 @@ impl Drop for Net {
     fn drop(&mut self) {
         self.line = None;
         for namespace in self.nodes.iter().chain([&self.switch]) {
-            // That it could not be made is no reason to fail again.
+            // Ignore errors, so that a failed setup does not fail again during cleanup.
             let _ = ip(&["netns", "del", &namespace.name]);
         }
     }
 }
 
-/// The switch's end of a node's cable.
+/// Returns the name of the switch's interface that connects to a node.
 fn port(number: usize) -> String {
     format!("port{number}")
 }
 
-/// The end of a line on a side of the switch.
+/// Returns the name of the TAP device that connects the slow link to one side of the switch.
 fn tap(side: &str) -> String {
     format!("tap-{side}")
 }
 
-/// Has a node's interface lose what it sends: by the emulator of networks, or else by a filter that throws dice.
+/// Makes a node's interface drop outgoing packets. Uses `netem` if it is available, and otherwise a BPF filter that
+/// drops packets at random.
 fn lose(node: &Namespace, percent: u32) -> Result<(), String> {
     let chance = format!("{percent}%");
     let emulator = ["-n", &node.name, "qdisc", "replace", "dev", "eth0", "root", "netem", "loss", &chance];
     let Err(why) = run("tc", &emulator) else { return Ok(()) };
-    // In the words of the packet filter: load a random number (its offset is a magic one); is it at least the bound?
-    // Then go on with 0 ("ok"), else with 2 ("shot").
+    // The BPF program loads a random number from a special offset. It returns 0 (pass) if the number is at least
+    // `bound`, and 2 (drop) otherwise.
     let bound = u64::from(percent) * (1 << 32) / 100;
     let program = format!("4,32 0 0 4294963256,53 1 0 {bound},6 0 0 2,6 0 0 0");
     let tc = |arguments: &[&str]| run("tc", &[&["-n", node.name.as_str()], arguments].concat());
@@ -245,7 +250,7 @@ fn ip(arguments: &[&str]) -> Result<(), String> {
     run("ip", arguments)
 }
 
-/// Runs a tool. What it complains of is the error.
+/// Runs a tool. If the tool fails, the error contains its standard error output.
 fn run(tool: &str, arguments: &[&str]) -> Result<(), String> {
     let told = |error: io::Error| format!("{tool}: {error}");
     let output = Command::new(tool).args(arguments).output().map_err(told)?;

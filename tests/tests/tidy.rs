@@ -1,4 +1,4 @@
-//! Checks the rules about the structure of the workspace that the compiler cannot check.
+//! Checks structural rules of the workspace that the compiler cannot enforce.
 //!
 //! These tests use only the standard library, so they also run without building the workspace:
 //!
@@ -18,7 +18,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Returns the root of the workspace, which is the working directory if cargo did not build these tests.
+/// Returns the root of the workspace. If these tests were built without cargo, the root is the working directory.
 fn root() -> PathBuf {
     match option_env!("CARGO_MANIFEST_DIR") {
         Some(package) => Path::new(package).parent().expect("the package is in the workspace").to_owned(),
@@ -54,13 +54,14 @@ fn cargo(args: &[&str]) -> String {
     String::from_utf8(output.stdout).expect("cargo prints text")
 }
 
-/// Returns the direct and indirect dependencies of a package, without those of its tests and benchmarks.
+/// Returns the direct and indirect dependencies of a package, excluding dev-dependencies.
 fn built_from(package: &str) -> BTreeSet<String> {
     dependency_tree(package, &[])
 }
 
-/// Like `built_from`, without ring and its dependencies. The engine verifies JWTs with ring, which needs no
-/// randomness. `core/clippy.toml` bans ring's random source.
+/// Returns the dependencies of a package like `built_from`, but without the `ring` crate and its dependencies. The
+/// engine uses `ring` only to verify JWTs, which needs no randomness. `core/clippy.toml` bans the random source of
+/// `ring`.
 fn built_from_besides_ring(package: &str) -> BTreeSet<String> {
     dependency_tree(package, &["--prune", "ring"])
 }
@@ -76,7 +77,7 @@ fn dependency_tree(package: &str, options: &[&str]) -> BTreeSet<String> {
 const IMPURE: [&str; 9] = ["tokio", "madsim", "mio", "rustix", "nix", "getrandom", "fastrand", "socket2", "ahash"];
 
 #[test]
-fn the_core_is_built_from_nothing_that_touches_the_machine() {
+fn core_has_no_impure_dependencies() {
     let core = built_from_besides_ring("lictor-core");
     for banned in IMPURE {
         assert!(!core.contains(banned), "lictor-core is built from {banned}: {core:?}");
@@ -86,7 +87,7 @@ fn the_core_is_built_from_nothing_that_touches_the_machine() {
 }
 
 #[test]
-fn the_http_translation_is_built_from_nothing_that_touches_the_machine() {
+fn http_translation_has_no_impure_dependencies() {
     let api = built_from_besides_ring("lictor-api");
     for banned in IMPURE {
         assert!(!api.contains(banned), "lictor-api is built from {banned}: {api:?}");
@@ -131,8 +132,8 @@ fn the_agent_is_built_without_the_simulator() {
 /// The folders that group the modules of the engine.
 const GROUPS: [&str; 5] = ["disk", "peers", "rules", "services", "state"];
 
-/// Which modules of the engine each of them may use. `agent` alone knows all.
-const ARROWS: &[(&str, &[&str])] = &[
+/// For each module of the engine, the modules that it may import. Only `agent` ties all of them together.
+const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("hcl", &[]),
     ("jwt", &[]),
     ("pattern", &[]),
@@ -173,13 +174,16 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("causes", &["api"]),
     ("notice", &["error", "exec", "file", "registrations", "wire"]),
     ("backup", &["api", "view"]),
-    ("io", &["api", "backup", "check_run", "exec", "file", "notice", "rpc", "store", "view", "wire"]),
+    ("reply_size", &["api", "wire"]),
+    ("background", &["acl", "api", "changes", "reply_size", "store", "view"]),
+    ("io", &["api", "background", "backup", "check_run", "exec", "file", "notice", "rpc", "store", "view", "wire"]),
     (
         "agent",
         &[
             "acl",
             "api",
             "authorize",
+            "background",
             "backup",
             "causes",
             "changes",
@@ -198,6 +202,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "rpc",
             "prepared",
             "recovery",
+            "reply_size",
             "server_info",
             "pool_view",
             "snapshot",
@@ -211,11 +216,11 @@ const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 #[test]
-fn the_engines_modules_use_each_other_one_way() {
-    let allowed: BTreeMap<&str, &[&str]> = ARROWS.iter().copied().collect();
+fn engine_modules_import_only_allowed_modules() {
+    let allowed: BTreeMap<&str, &[&str]> = ALLOWED_IMPORTS.iter().copied().collect();
     let source = root().join("core/engine/src");
     let mut used: BTreeSet<(String, String)> = BTreeSet::new();
-    // Tests may use what they like.
+    // Tests may import any module.
     let is_test = |file: &PathBuf| file.file_stem().is_some_and(|name| name.to_string_lossy().ends_with("tests"));
     for file in rust_files(&source).into_iter().filter(|file| !is_test(file)) {
         let place = file.strip_prefix(&source).expect("below core/engine/src").with_extension("");
@@ -269,14 +274,14 @@ fn words(code: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn methods_of_the_agent_form_no_loop_through_several_files() {
+fn agent_methods_have_no_call_cycle_across_files() {
     let mut files = code_below("agent");
     files.retain(|_, code| code.contains("impl Agent {"));
     let calls = |caller: &str, callee: &str| {
         let mut methods = callee.split("fn ").skip(1).filter_map(|rest| words(rest).next());
         methods.any(|name| ["self.", "agent.", "Self::"].iter().any(|on| caller.contains(&format!("{on}{name}("))))
     };
-    // Takes away the files that call no other, layer by layer. A loop would remain.
+    // Repeatedly remove the files that call no other remaining file. Files in a cycle are never removed.
     let mut layers = 0;
     while !files.is_empty() {
         let before = files.clone();
@@ -288,7 +293,7 @@ fn methods_of_the_agent_form_no_loop_through_several_files() {
 }
 
 #[test]
-fn machines_know_neither_calls_nor_raft_nor_each_other() {
+fn state_machines_do_not_use_calls_raft_or_each_other() {
     const MACHINES: [&str; 4] = ["Leadership", "Membership", "Services", "Storage"];
     for machine in MACHINES {
         for (file, code) in code_below(&format!("agent/{}", machine.to_lowercase())) {
@@ -306,7 +311,7 @@ fn machines_know_neither_calls_nor_raft_nor_each_other() {
 }
 
 #[test]
-fn no_source_file_has_outgrown_its_subject() {
+fn source_files_stay_within_the_line_limit() {
     for crate_folder in ["core", "sim", "runtime", "http", "cli", "tests"] {
         for file in rust_files(&root().join(crate_folder)) {
             let lines = fs::read_to_string(&file).expect("a source file").lines().count();
@@ -316,7 +321,7 @@ fn no_source_file_has_outgrown_its_subject() {
 }
 
 #[test]
-fn the_script_that_guards_the_house_runs_what_the_readme_says() {
+fn ci_script_runs_the_readme_commands() {
     let readme = fs::read_to_string(root().join("README.md")).expect("README.md");
     let script = fs::read_to_string(root().join(".ci/run")).expect(".ci/run");
     assert!(readme.contains("\ncargo test --workspace\n"), "README's test command has changed");
@@ -324,13 +329,13 @@ fn the_script_that_guards_the_house_runs_what_the_readme_says() {
     assert!(script.contains(".ci/readme"), ".ci/run does not run README's first command");
 }
 
-/// The text of a page without its code.
+/// Returns the text of a Markdown page without code blocks and inline code.
 fn prose(page: &str) -> String {
     let outside = page.split("\n```").step_by(2);
     outside.flat_map(|text| text.split('`').step_by(2)).collect()
 }
 
-/// The anchors of a page's headings, as GitHub makes them.
+/// Returns the anchors that GitHub generates for a page's headings.
 fn anchors(page: &str) -> BTreeSet<String> {
     let headings = page.split("\n```").step_by(2).flat_map(str::lines).filter(|line| line.starts_with('#'));
     let kept = |c: &char| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_');
@@ -339,7 +344,7 @@ fn anchors(page: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn links_between_pages_lead_somewhere() {
+fn links_between_pages_resolve() {
     let mut count = 0;
     for page in files(&root(), "md") {
         let text = fs::read_to_string(&page).expect("a page");
@@ -361,7 +366,7 @@ fn links_between_pages_lead_somewhere() {
 }
 
 #[test]
-fn pages_that_code_names_exist() {
+fn pages_referenced_in_code_exist() {
     for file in
         ["core", "sim", "runtime", "http", "cli", "tests"].iter().flat_map(|folder| rust_files(&root().join(folder)))
     {

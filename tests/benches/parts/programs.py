@@ -112,16 +112,24 @@ class Site(contextlib.ExitStack):
         leader = until("a leader is known", lambda: servers[0].get("/v1/status/leader"))
         return sorted(servers, key=lambda server: not leader.startswith(f"{server.address}:"))
 
-    def etcd(self, count=1):
-        """Starts a cluster of etcd with its API v2, which is HTTP and JSON as well. Returns its servers, the leader first."""
+    def etcd(self, count=1, v2=True):
+        """Starts a cluster of etcd, by default with its API v2, which is HTTP and JSON as well. Returns its servers, the leader first."""
         addresses = [next(ADDRESSES) for _ in range(count)]
         cluster = ",".join(f"{address}=http://{address}:2380" for address in addresses)
         servers = []
         for address in addresses:
             flags = [f"--{kind}-client-urls=http://{address}:2379" for kind in ("listen", "advertise")]
             flags += [f"--{kind}-peer-urls=http://{address}:2380" for kind in ("listen", "initial-advertise")]
-            flags += [f"--name={address}", f"--data-dir={self.folder / address}", f"--initial-cluster={cluster}", "--enable-v2"]
+            flags += [f"--name={address}", f"--data-dir={self.folder / address}", f"--initial-cluster={cluster}", *(["--enable-v2"] if v2 else [])]
             servers.append(self.start(["etcd", *flags], address, 2379))
+        if not v2:
+
+            def is_follower(server):
+                until("etcd serves linearizable reads", lambda: server.ask("POST", "/v3/kv/range", {"key": "AA=="}))
+                status = json.loads(server.ask("POST", "/v3/maintenance/status", {}))
+                return status["leader"] != status["header"]["member_id"]
+
+            return sorted(servers, key=is_follower)
         for server in servers:
             until("etcd takes writes", lambda server=server: server.ask("PUT", f"/v2/keys/bench/one?value={'v' * 64}"))
         return sorted(servers, key=lambda server: server.get("/v2/stats/self")["state"] != "StateLeader")

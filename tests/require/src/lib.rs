@@ -1,8 +1,8 @@
 //! Skips a test visibly if the machine lacks a program, a privilege or a file that the test needs.
 //!
-//! Every prerequisite has a one-word name. For a program, that is the name of its executable. A script that has installed
-//! prerequisites lists their names in the environment variable `LICTOR_TEST_PROVIDED`, separated by spaces. A test that
-//! misses one of those fails instead of skipping.
+//! Every prerequisite has a one-word name. For a program, this is the name of the executable. A script that installs
+//! prerequisites should list their names in the environment variable `LICTOR_TEST_PROVIDED`, separated by spaces. If a
+//! listed prerequisite is missing, the test fails instead of being skipped.
 //!
 //! ```
 //! use lictor_test_require::{require, require_program};
@@ -18,11 +18,11 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::{env, thread};
 
-/// Returns the value of `attempt`, which tried to obtain the prerequisite `name`. If the attempt failed, prints a `SKIPPED`
-/// line with the name of the test and the error, and returns `None`.
+/// Unwraps `attempt`, which is the result of trying to obtain the prerequisite `name`. If the attempt failed, prints a
+/// `SKIPPED` line with the test's name and the error, and returns `None`.
 ///
 /// # Panics
-/// If the attempt failed although `LICTOR_TEST_PROVIDED` lists `name`.
+/// Panics if the attempt failed although `LICTOR_TEST_PROVIDED` lists `name`.
 #[must_use]
 #[track_caller]
 pub fn require<T>(name: &str, attempt: Result<T, impl Display>) -> Option<T> {
@@ -44,7 +44,7 @@ pub fn require<T>(name: &str, attempt: Result<T, impl Display>) -> Option<T> {
     None
 }
 
-/// Returns whether `program` is on the `PATH`. A missing program is reported as by [`require`].
+/// Returns whether `program` is on the `PATH`. Reports a missing program in the same way as [`require`].
 #[must_use]
 #[track_caller]
 pub fn require_program(program: &str) -> bool {
@@ -54,7 +54,7 @@ pub fn require_program(program: &str) -> bool {
 /// Looks `program` up on the `PATH`.
 ///
 /// # Errors
-/// If no directory of the `PATH` contains the program.
+/// Fails if no directory of the `PATH` contains the program.
 pub fn find_program(program: &str) -> Result<PathBuf, &'static str> {
     let path = env::var_os("PATH").unwrap_or_default();
     let mut files = env::split_paths(&path).map(|directory| directory.join(program));

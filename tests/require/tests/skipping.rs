@@ -1,4 +1,5 @@
-//! Runs a test with a missing prerequisite in a child process, with the harness capturing its output as usual.
+//! Runs a test in a child process while one of its prerequisites is missing. The test harness captures the test's
+//! output as usual.
 
 use std::env;
 use std::process::Command;

@@ -1,7 +1,8 @@
-//! Gives every child process of a test default signal handling and an empty signal mask.
+//! Ensures that the child processes of a test start with default signal handling and an empty signal mask.
 //!
-//! Ignored and blocked signals survive `exec`. `nohup` ignores SIGHUP, and a script's background job ignores SIGINT and
-//! SIGQUIT, so a child would miss the signals that its test sends.
+//! Ignored and blocked signals stay that way across `exec`. For example, `nohup` ignores SIGHUP, and a script's
+//! background job ignores SIGINT and SIGQUIT. Without a reset, a child process would miss the signals that its test
+//! sends.
 //!
 //! A test binary that starts processes links this crate with `use lictor_test_signals as _;`, or through `lictor-tests`.
 //! The reset runs before `main`, so it also covers children that the code under test starts.
@@ -17,11 +18,12 @@ use libc::{SIG_DFL, SIG_IGN, SIGHUP, SIGINT, SIGQUIT, c_int, sighandler_t};
 #[unsafe(link_section = ".init_array")]
 static RESET: extern "C" fn() = reset;
 
-/// Stops ignoring and blocking signals. Runs on the only thread, whose mask all later threads inherit.
+/// Stops ignoring and blocking signals. Runs while the process has only one thread, so all later threads inherit the
+/// new mask.
 extern "C" fn reset() {
     for signal in (1..=libc::SIGRTMAX()).filter(|signal| is_ignored(*signal)) {
-        // `exec` resets a handler to the default. Children therefore get the default, while the test binary itself
-        // still survives a hangup under `nohup`.
+        // Install a handler that does nothing, so that the test binary still survives a hangup under `nohup`. Child
+        // processes get the default behavior, because `exec` resets handlers.
         let is_from_terminal = [SIGHUP, SIGINT, SIGQUIT].contains(&signal);
         let handler = if is_from_terminal { discard as extern "C" fn(c_int) as sighandler_t } else { SIG_DFL };
         // SAFETY: The handler is the default, or a function that does nothing.

@@ -1,4 +1,5 @@
-//! A test binary that starts with ignored and blocked signals passes neither on to its children.
+//! Tests that child processes inherit no ignored or blocked signals, even if the test binary itself started with such
+//! signals.
 
 use std::env;
 use std::process::Command;
@@ -6,10 +7,11 @@ use std::process::Command;
 use lictor_test_require::require;
 use lictor_test_signals as _;
 
-/// Variable that is set when the test runs as its own child.
+/// The environment variable that is set when the test runs as its own child process.
 const NESTED: &str = "LICTOR_TEST_SIGNALS_NESTED";
 
-/// Returns the standard signals in a set of `/proc/PID/status`. The C library uses some real-time signals itself.
+/// Returns the standard signals in one of the masks of `/proc/PID/status`. `set` is the name of the mask. Real-time
+/// signals are excluded, because the C library uses some of them.
 fn signals(status: &str, set: &str) -> u64 {
     let bits = status.lines().find_map(|line| line.strip_prefix(set)).unwrap();
     u64::from_str_radix(bits.trim(), 16).unwrap() & 0x7fff_ffff

@@ -1,4 +1,4 @@
-//! Access control: tokens as clients, agents and commands use them, on a cluster of three servers and a client agent.
+//! Tests how clients, agents and commands use ACL tokens, mostly on a cluster of three servers and a client agent.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,18 +11,18 @@ use lictor_tests::{Agent, Answer, binary, until};
 use serde_json::{Value, json};
 
 const NAMES: [&str; 4] = ["s0", "s1", "s2", "c0"];
-/// The management token that the configuration names.
+/// The initial management token in the configuration.
 pub(super) const ROOT: &str = "secret-of-the-master";
-/// The token of the agents themselves.
+/// The token that the agents use for their own requests.
 const AGENT: &str = "secret-of-the-agents";
 
-/// Asks on behalf of a token.
+/// Sends a request with an ACL token.
 pub(super) fn ask(agent: &Agent, token: &str, method: &str, target: &str, body: &str) -> Answer {
     let mark = if target.contains('?') { '&' } else { '?' };
     agent.ask(method, &format!("{target}{mark}token={token}"), body.as_bytes())
 }
 
-/// Asks for something that must not be done; gives what is said.
+/// Sends a request, asserts that it is denied with status 403, and returns the error message.
 fn refused(agent: &Agent, token: &str, method: &str, target: &str) -> String {
     let answer = ask(agent, token, method, target, "x");
     assert_eq!(answer.status, 403, "{method} {target}: {answer:?}");
@@ -53,7 +53,7 @@ fn said(output: &Output) -> String {
     [&output.stdout[..], &output.stderr].concat().iter().map(|byte| char::from(*byte)).collect()
 }
 
-/// Options, and a configuration file with all of `config`.
+/// Writes `config` to a file, and returns `options` plus the option that loads the file.
 pub(super) fn configured(directory: &Path, mut options: Vec<String>, config: &Value) -> Vec<String> {
     let name = options.iter().find_map(|option| option.strip_prefix("-node=")).unwrap_or("server").to_owned();
     let file = directory.join(format!("{name}.json"));
@@ -67,8 +67,8 @@ pub(super) fn wait_for_tokens(agent: &Agent) {
     until("the master token is there", || (ask(agent, ROOT, "GET", "/v1/acl/list", "").status == 200).then_some(()));
 }
 
-/// Three servers and a client agent that allow nothing unless a token does.
-fn four(directory: &Path) -> Vec<Agent> {
+/// Starts three servers and a client agent whose default ACL policy is deny.
+fn start_cluster(directory: &Path) -> Vec<Agent> {
     let mut config = json!({
         "acl_datacenter": "DC1", "acl_default_policy": "deny", "acl_agent_token": AGENT, "disable_remote_exec": false,
         "performance": { "raft_multiplier": 1 }, "log_level": "trace"
@@ -101,19 +101,19 @@ fn four(directory: &Path) -> Vec<Agent> {
 }
 
 #[test]
-fn tokens_hold_on_every_agent_of_a_cluster() {
+fn tokens_are_enforced_on_every_agent_of_a_cluster() {
     let directory = tempfile::tempdir().unwrap();
-    let agents = four(directory.path());
+    let agents = start_cluster(directory.path());
     let mut secrets = vec![ROOT.to_owned(), AGENT.to_owned()];
-    secrets.extend(rules_hold_wherever_one_asks(&agents));
+    secrets.extend(rules_apply_on_every_agent(&agents));
     a_token_may_come_in_two_headers(&agents[3]);
     secrets.extend(agents_register_services_with_tokens(&agents[3]));
-    secrets.extend(commands_give_tokens(&agents[3], directory.path()));
+    secrets.extend(commands_send_tokens(&agents[3], directory.path()));
     secrets.extend(remote_execution_needs_a_token(&agents[3]));
-    nothing_tells_a_secret(&agents, &secrets);
+    no_output_contains_a_secret(&agents, &secrets);
 }
 
-fn rules_hold_wherever_one_asks(agents: &[Agent]) -> Vec<String> {
+fn rules_apply_on_every_agent(agents: &[Agent]) -> Vec<String> {
     let (client, servers) = agents.split_last().unwrap();
     let writer = token(client, "key \"app/\" { policy = \"write\" }");
     let reader = token(&servers[0], r#"{"key": {"app/": {"policy": "read"}}}"#);
@@ -133,7 +133,7 @@ fn rules_hold_wherever_one_asks(agents: &[Agent]) -> Vec<String> {
     let listed = ask(client, &reader, "GET", "/v1/kv/?keys", "").json();
     assert_eq!(listed, json!(["app/0", "app/1", "app/2", "app/3"]));
 
-    // What is taken back is taken back everywhere, at once.
+    // Revoked permissions take effect immediately on every agent.
     let changed = json!({ "ID": writer, "Rules": "key \"app/\" { policy = \"read\" }" }).to_string();
     assert_eq!(ask(&servers[1], ROOT, "PUT", "/v1/acl/update", &changed).status, 200);
     assert_eq!(ask(&servers[2], ROOT, "PUT", &format!("/v1/acl/destroy/{reader}"), "").text(), "true");
@@ -163,7 +163,8 @@ fn a_token_may_come_in_two_headers(agent: &Agent) {
 
 fn agents_register_services_with_tokens(agent: &Agent) -> Vec<String> {
     let (may, may_not) = (token(agent, "service \"web\" { policy = \"write\" }"), token(agent, ""));
-    // That of the request goes before that of the definition, and the agent's own is for those that have none.
+    // The request's token takes precedence over the definition's token. If neither token is set, the agent's token is
+    // used.
     for (name, request, definition) in [("kept-out", &*may_not, AGENT), ("web", "", &may), ("db", "", "")] {
         let definition = json!({ "Name": name, "Token": definition }).to_string();
         assert_eq!(ask(agent, request, "PUT", "/v1/agent/service/register", &definition).status, 200, "{name}");
@@ -181,7 +182,7 @@ fn agents_register_services_with_tokens(agent: &Agent) -> Vec<String> {
     vec![may, may_not]
 }
 
-fn commands_give_tokens(agent: &Agent, directory: &Path) -> Vec<String> {
+fn commands_send_tokens(agent: &Agent, directory: &Path) -> Vec<String> {
     let token = token(agent, "key \"job/\" { policy = \"write\" }");
     let (file, none) = (directory.join("token"), directory.join("nosuch"));
     fs::write(&file, format!("{token}\n")).unwrap();
@@ -245,7 +246,7 @@ fn remote_execution_needs_a_token(agent: &Agent) -> Vec<String> {
     vec![carrier, reader, writer]
 }
 
-fn nothing_tells_a_secret(agents: &[Agent], secrets: &[String]) {
+fn no_output_contains_a_secret(agents: &[Agent], secrets: &[String]) {
     for agent in agents {
         let (itself, info) = (agent.get("/v1/agent/self"), run(agent, "", &["info"]));
         assert!(info.status.success() && itself.status == 200);
@@ -257,8 +258,8 @@ fn nothing_tells_a_secret(agents: &[Agent], secrets: &[String]) {
     }
 }
 
-/// A server of its own that allows nothing unless a token does.
-fn alone(directory: &Path, master: &str) -> Agent {
+/// Starts a single server whose default ACL policy is deny.
+fn start_single_server(directory: &Path, master: &str) -> Agent {
     let config =
         json!({ "acl": { "enabled": true, "default_policy": "deny", "tokens": { "initial_management": master } } });
     let options = lictor_tests::agent::server_options(directory);
@@ -266,14 +267,14 @@ fn alone(directory: &Path, master: &str) -> Agent {
 }
 
 #[test]
-fn tokens_survive_a_restart_and_travel_in_snapshots() {
+fn tokens_survive_a_restart_and_are_included_in_snapshots() {
     let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let one = alone(first.path(), ROOT);
+    let one = start_single_server(first.path(), ROOT);
     wait_for_tokens(&one);
     let own = token(&one, "key \"\" { policy = \"write\" } operator = \"write\"");
     assert_eq!(ask(&one, &own, "PUT", "/v1/kv/a", "1").text(), "true");
     one.end(Signal::KILL);
-    let one = alone(first.path(), ROOT);
+    let one = start_single_server(first.path(), ROOT);
     wait_for_tokens(&one);
     assert_eq!(ask(&one, &own, "GET", "/v1/kv/a?raw", "").text(), "1");
     let lacks = r#"Permission denied: the token "Anonymous Token" (00000000) lacks key "a" { policy = "read" }"#;
@@ -288,7 +289,7 @@ fn tokens_survive_a_restart_and_travel_in_snapshots() {
     assert_eq!(archive.status, 200);
 
     let other = "secret-of-another-master";
-    let two = alone(second.path(), other);
+    let two = start_single_server(second.path(), other);
     until("its token is there", || (ask(&two, other, "GET", "/v1/acl/list", "").status == 200).then_some(()));
     assert_eq!(refused(&two, &own, "GET", "/v1/kv/a"), "ACL not found");
     let restored = two.ask("PUT", &format!("/v1/snapshot?token={other}"), &archive.body);

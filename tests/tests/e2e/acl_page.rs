@@ -1,4 +1,4 @@
-//! What `docs/guide/acl.md` tells an operator to do.
+//! Tests the procedures that `docs/guide/acl.md` describes for operators.
 
 use std::fs;
 
@@ -18,7 +18,7 @@ fn wait_for_line(agent: &Agent, text: &str) {
 }
 
 #[test]
-fn access_control_is_switched_on_without_locking_anybody_out() {
+fn enabling_acls_locks_nobody_out() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let start = |config: &Value, server: Option<&Agent>| {
@@ -33,7 +33,7 @@ fn access_control_is_switched_on_without_locking_anybody_out() {
         });
     };
     let restarted = |[server, client]: [Agent; 2], config: &str, token: &str| {
-        // The catalog shows by the metadata that an agent may register its node.
+        // New node metadata in the catalog proves that the agent is allowed to register its node.
         let mut config: Value = serde_json::from_str(config).unwrap();
         config["node_meta"] = json!({ "policy": config["acl"]["default_policy"] });
         server.end(Signal::TERM);
@@ -71,7 +71,7 @@ fn access_control_is_switched_on_without_locking_anybody_out() {
 }
 
 #[test]
-fn only_the_reset_opens_the_bootstrap_again() {
+fn acl_bootstrap_can_be_repeated_only_after_a_reset() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let config = json!({ "acl": { "enabled": true, "default_policy": "deny" }, "service": { "name": "web" } });
@@ -83,7 +83,7 @@ fn only_the_reset_opens_the_bootstrap_again() {
     let first = bootstrap(&agent).json();
     let [secret, accessor] = ["SecretID", "AccessorID"].map(|field| first[field].as_str().unwrap());
     assert_eq!(ask(&agent, secret, "DELETE", &format!("/v1/acl/token/{accessor}"), "").status, 500);
-    // The token cannot delete itself, but it can give up its policy.
+    // The token cannot delete itself, but it can remove its own policy.
     assert_eq!(ask(&agent, secret, "PUT", &format!("/v1/acl/token/{accessor}"), "{}").status, 200);
     agent.end(Signal::KILL);
 

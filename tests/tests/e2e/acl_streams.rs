@@ -1,4 +1,4 @@
-//! Streams and cached reads end with the token that they were opened with.
+//! Tests that streams and cached reads stop working when their ACL token is deleted.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
@@ -18,7 +18,8 @@ fn guarded() -> Agent {
     agent
 }
 
-/// Opens a stream, and deletes its token once a line contains `begun`. Returns what follows until the agent ends the stream.
+/// Opens a stream, and deletes the stream's token as soon as a line of output contains `begun`. Returns the remaining
+/// output, up to the end of the stream.
 fn rest_after_deletion(agent: &Agent, rules: &str, (method, path, body): (&str, &str, &str), begun: &str) -> String {
     let secret = token(agent, rules);
     let mut stream = TcpStream::connect(agent.address()).unwrap();

@@ -1,4 +1,4 @@
-//! The agent as a process: what it refuses, what it says, how it ends.
+//! Tests the agent as a process: startup errors, log output, signals and shutdown.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use lictor_tests::agent::{Process, Signal, server_options};
 use lictor_tests::{Agent, binary, until};
 use serde_json::Value;
 
-/// Starts an agent that should refuse to; gives its exit status and what it said.
+/// Starts an agent that is expected to fail at startup. Returns its exit status and output.
 fn refusal<S: AsRef<str>>(options: &[S]) -> (Option<i32>, String) {
     let mut process = Process::agent(options);
     let status = process.wait();
@@ -17,21 +17,21 @@ fn refusal<S: AsRef<str>>(options: &[S]) -> (Option<i32>, String) {
 }
 
 #[test]
-fn dev_mode_takes_its_first_write_soon_after_the_start() {
-    // The binary must be there, and read once, before the time counts.
+fn dev_mode_accepts_its_first_write_soon_after_startup() {
+    // Run the binary once before measuring, so that it is built and in the page cache.
     Command::new(binary::lictor()).arg("version").output().unwrap();
     let start = Instant::now();
     let agent = Agent::dev();
     agent.put("/v1/kv/first", b"1");
     let elapsed = start.elapsed();
     println!("the first write was acknowledged {elapsed:?} after the start");
-    // The aim is 150 ms; this is the bound for a debug build on a machine with other work to do.
+    // The target is 150 ms. This limit allows for a debug build on a busy machine.
     assert!(elapsed < Duration::from_secs(5));
 }
 
-/// Nomad takes what is before the colon for the release.
+/// Nomad parses the `build` tag, and uses the part before the colon as the version.
 #[test]
-fn members_tell_a_release_that_clients_can_read() {
+fn build_tag_has_a_version_that_clients_can_parse() {
     let tags = Agent::dev().get("/v1/agent/self").json()["Member"]["Tags"].clone();
     let (release, _) = tags["build"].as_str().and_then(|build| build.split_once(':')).expect("a colon");
     assert!(release.split('.').count() == 3 && release.split('.').all(|part| part.parse::<u32>().is_ok()), "{tags}");
@@ -51,7 +51,7 @@ fn a_data_directory_has_one_agent_at_a_time() {
     Agent::on(directory.path()).end(Signal::INT);
 }
 
-/// The one segment of a short log.
+/// Returns the path of the first log segment, which is the only one in a short log.
 fn segment(directory: &Path) -> PathBuf {
     let mut files: Vec<_> = fs::read_dir(directory.join("raft")).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.retain(|file| file.file_name().unwrap().to_str().unwrap().starts_with("wal-"));
@@ -60,7 +60,7 @@ fn segment(directory: &Path) -> PathBuf {
 }
 
 #[test]
-fn a_damaged_log_is_refused_with_its_file_and_offset_and_left_alone() {
+fn damaged_log_is_reported_with_file_and_offset_and_not_modified() {
     let directory = tempfile::tempdir().unwrap();
     let agent = Agent::on(directory.path());
     agent.wait_for_leader();
@@ -84,7 +84,7 @@ fn a_damaged_log_is_refused_with_its_file_and_offset_and_left_alone() {
 }
 
 #[test]
-fn configuration_files_act_warn_and_refuse() {
+fn configuration_files_are_applied_and_validated() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("agent.json");
     let text = r#"{"node_name": "fromfile", "datacenter": "dc7", "server": true, "bootstrap": true, "segments": null,
@@ -113,7 +113,7 @@ fn configuration_files_act_warn_and_refuse() {
 }
 
 #[test]
-fn what_cannot_work_is_refused_in_a_sentence() {
+fn invalid_options_are_rejected_with_an_explanation() {
     let directory = tempfile::tempdir().unwrap();
     let data = format!("-data-dir={}", directory.path().display());
     let cases: [(&[&str], &str); 4] = [
@@ -143,14 +143,14 @@ fn signals_end_a_server_with_status_1_and_remove_the_pid_file() {
         let agent = Agent::start(&["-dev", &option]);
         let pid: u32 = fs::read_to_string(&pid_file).unwrap().trim().parse().unwrap();
         assert!(Path::new(&format!("/proc/{pid}")).exists());
-        // As Consul's: it has not left.
+        // As in Consul, the status is 1 because the agent has not left the cluster.
         assert_eq!(agent.end(signal).code(), Some(1));
         assert!(!pid_file.exists());
     }
 }
 
 #[test]
-fn a_hangup_reloads_the_log_level() {
+fn sighup_reloads_the_log_level() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("agent.json");
     fs::write(&file, r#"{"log_level": "info"}"#).unwrap();
@@ -168,7 +168,7 @@ fn a_hangup_reloads_the_log_level() {
 }
 
 #[test]
-fn a_user_signal_prints_the_metrics_and_others_do_nothing() {
+fn sigusr1_prints_the_metrics_and_other_signals_are_ignored() {
     let agent = Agent::dev();
     agent.put("/v1/kv/a", b"1");
     agent.signal(Signal::USR2);
@@ -198,12 +198,12 @@ fn json_log_has_an_object_on_each_line() {
 }
 
 #[test]
-fn an_agent_goes_on_though_nobody_reads_its_output() {
+fn agent_keeps_running_if_its_output_is_not_read() {
     let agent = Agent::start(&["-dev", "-log-level=debug"]);
     agent.wait_for_leader();
     let unread = agent.leave_output();
     let mut http = agent.http();
-    // Far more than fits into a pipe and the agent's own queue, a line for each request.
+    // Each request logs one line, so this loop overflows both the pipe and the agent's log queue.
     for _ in 0..12_000 {
         assert_eq!(http.request("GET", "/v1/status/leader", b"").unwrap().status, 200);
     }

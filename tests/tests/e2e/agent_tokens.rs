@@ -1,4 +1,4 @@
-//! The tokens of an agent, script checks under access control, and token files.
+//! Tests an agent's own ACL tokens, script checks under access control, and token files.
 
 use std::fs;
 use std::net::UdpSocket;
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::acl::{ROOT, ask, configured, token, wait_for_tokens};
 
-/// Starts an agent that denies by default, with more settings.
+/// Starts an agent whose default ACL policy is deny, with the additional settings in `more`.
 pub(super) fn strict(more: Value) -> Agent {
     strict_with(more, &[])
 }
@@ -25,7 +25,7 @@ fn strict_with(mut more: Value, options: &[&str]) -> Agent {
     agent
 }
 
-/// Runs a command with the management token, and returns all that it prints.
+/// Runs a command with the management token, and returns its combined output.
 fn lictor(agent: &Agent, args: &[&str]) -> String {
     let mut command = Command::new(binary::lictor());
     command.args(args).env("CONSUL_HTTP_ADDR", agent.address().to_string()).env("CONSUL_HTTP_TOKEN", ROOT);
@@ -34,7 +34,7 @@ fn lictor(agent: &Agent, args: &[&str]) -> String {
 }
 
 #[test]
-fn status_names_a_refused_service_until_the_token_for_files_is_set() {
+fn status_reports_a_rejected_service_until_the_registration_token_is_set() {
     let directory = tempfile::tempdir().unwrap();
     let tokens = json!({ "initial_management": ROOT, "agent": ROOT, "config_file_service_registration": "mistyped" });
     let config =
@@ -52,7 +52,7 @@ fn status_names_a_refused_service_until_the_token_for_files_is_set() {
 }
 
 #[test]
-fn dns_asks_with_its_own_token() {
+fn dns_uses_its_own_token() {
     let agent = strict_with(json!({}), &["-dns-port=0"]);
     agent.wait_for_catalog(ROOT);
     let output = agent.output();

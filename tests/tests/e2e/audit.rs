@@ -1,4 +1,4 @@
-//! The audit log: its records, its file, and what happens while the file cannot be written.
+//! Tests the audit log: its records, its files, and its behavior while the file cannot be written.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -17,7 +17,7 @@ use super::ui_actions::post;
 
 pub(super) const PROMETHEUS: &str = r#"-hcl=telemetry { prometheus_retention_time = "1m" }"#;
 
-/// Returns the option for an audit log in a directory, with further settings of the log and of its sink.
+/// Returns the option that enables an audit log in `directory`, with additional settings for the log and its sink.
 fn audit(directory: &Path, settings: &str, sink: &str) -> String {
     format!(
         r#"-hcl=audit {{ enabled = true {settings} sink "My sink" {{ path = "{}/" {sink} }} }}"#,
@@ -51,6 +51,15 @@ fn text(directory: &Path) -> String {
 
 fn records(directory: &Path) -> Vec<Value> {
     text(directory).lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+/// Stops the agent once the log has `count` records that contain `mark`. A stopping agent waits only one second for its
+/// queued records, and a sync on a busy disk can take longer.
+fn stop_when_recorded(agent: Agent, directory: &Path, mark: &str, count: usize) {
+    until(&format!("{mark} is recorded"), || {
+        (text(directory).lines().filter(|line| line.contains(mark)).count() >= count).then_some(())
+    });
+    agent.end(Signal::TERM);
 }
 
 fn summary(record: &Value) -> String {
@@ -95,7 +104,7 @@ fn every_kind_of_write_is_recorded_without_secrets() {
     browser.write(format!("{head} {}\r\n\r\n{form}", form.len()).as_bytes()).unwrap();
     assert_eq!(browser.read().unwrap().status, 303);
     assert_eq!(agent.ask("PUT", &format!("/v1/snapshot?token={ROOT}"), &snapshot).status, 200);
-    agent.end(Signal::TERM);
+    stop_when_recorded(agent, directory.path(), "restore_snapshot", 2);
 
     let (records, text) = (records(directory.path()), text(directory.path()));
     let expected = [
@@ -122,7 +131,7 @@ fn every_kind_of_write_is_recorded_without_secrets() {
 }
 
 #[test]
-fn reads_are_recorded_on_request_and_files_are_rotated() {
+fn reads_are_recorded_if_enabled_and_files_are_rotated() {
     let directory = tempfile::tempdir().unwrap();
     let agent =
         Agent::start(&["-dev", &audit(directory.path(), "reads = true", "rotate_bytes = 1 rotate_max_files = 2")]);
@@ -140,7 +149,7 @@ fn reads_are_recorded_on_request_and_files_are_rotated() {
 }
 
 #[test]
-fn records_beyond_the_queue_are_counted_in_the_log() {
+fn records_dropped_from_a_full_queue_are_counted_in_the_log() {
     let directory = tempfile::tempdir().unwrap();
     let logs = directory.path().join("logs");
     fs::create_dir(&logs).unwrap();
@@ -148,20 +157,20 @@ fn records_beyond_the_queue_are_counted_in_the_log() {
     agent.wait_for_leader();
     until("the file is open", || logs.join("audit.json").exists().then_some(()));
     fs::remove_dir_all(&logs).unwrap();
-    // JSON takes six bytes for each of these characters, so few requests fill the queue.
+    // JSON escapes each of these characters to six bytes, so a few requests fill the queue.
     let operation = json!({ "KV": { "Verb": "delete", "Key": "\u{1}".repeat(500) } });
     let (transaction, sent) = (json!(vec![operation; 128]).to_string(), 50);
     for _ in 0..sent {
         assert_eq!(agent.ask("PUT", "/v1/txn", transaction.as_bytes()).status, 200);
     }
     wait_for_status(&agent, "This agent's audit log is failing: cannot write");
-    wait_for_status(&agent, "has lost records");
+    wait_for_status(&agent, "audit log has lost since startup");
     let lost = metric(&agent, "lictor_audit_lost_records_total").unwrap();
     assert_eq!(metric(&agent, "lictor_audit_failing"), Some(1.0));
 
     fs::create_dir(&logs).unwrap();
     until("the queue is written", || (metric(&agent, "lictor_audit_queued_bytes") == Some(0.0)).then_some(()));
-    agent.end(Signal::TERM);
+    stop_when_recorded(agent, &logs, "audit.lost", 1);
     let text = text(&logs);
     let gap: Value = serde_json::from_str(text.lines().last().unwrap()).unwrap();
     assert_eq!((&gap["operation"], gap["count"].as_f64()), (&json!("audit.lost"), Some(lost)));
@@ -169,7 +178,7 @@ fn records_beyond_the_queue_are_counted_in_the_log() {
 }
 
 #[test]
-fn full_disk_refuses_writes_on_request_and_loses_no_record() {
+fn full_disk_rejects_writes_if_configured_and_loses_no_record() {
     let Some(disk) = SmallDisk::mount() else { return };
     let agent = Agent::start(&["-dev", &audit(disk.path(), "refuse_writes_on_failure = true", "")]);
     agent.wait_for_leader();
@@ -187,7 +196,7 @@ fn full_disk_refuses_writes_on_request_and_loses_no_record() {
     assert_eq!(agent.get("/v1/kv/?keys").status, 200);
     disk.free();
     until("writes are accepted", || (put() == 200).then_some(()));
-    agent.end(Signal::TERM);
+    stop_when_recorded(agent, disk.path(), "kv.put", sent);
     assert_eq!(records(disk.path()).iter().filter(|record| record["operation"] == "kv.put").count(), sent);
 }
 
@@ -223,7 +232,7 @@ fn streams_rollbacks_and_purges_are_recorded_without_values() {
         ask(&agent, token, method, target, "");
     }
     drop(stream);
-    agent.end(Signal::TERM);
+    stop_when_recorded(agent, directory.path(), "clone_token", 1);
 
     let records: Vec<_> = records(directory.path()).iter().map(details).collect();
     let expected = [
@@ -293,7 +302,7 @@ fn actions_and_forms_of_the_web_ui_are_recorded_without_secrets() {
         assert!(answer.status < 400, "{page} {form}: {}", answer.text());
     }
     let (policy, own) = (read("acl/policy/name/new"), read("acl/token/self"));
-    agent.end(Signal::TERM);
+    stop_when_recorded(agent, directory.path(), "delete_token", 1);
 
     let mut records = records(directory.path());
     records.retain(|record| record["endpoint"] == "POST /ui/");

@@ -1,4 +1,4 @@
-//! Scheduled snapshots: their files, their restoration, and their failures.
+//! Tests scheduled snapshots: their files, restoring them, and the reporting of failures.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -60,14 +60,12 @@ fn failure_shows_at_a_client_agent_until_a_snapshot_succeeds() {
     let other = Agent::start(&joining(client("c1", directory.path()), &server));
     wait_for_status(&other, "No scheduled snapshot has been saved yet.");
     wait_for_status(&other, "Scheduled snapshots are failing on s1: cannot read backup.directory: No such file");
-    assert_eq!(
-        (metric(&server, "lictor_backup_failing"), metric(&server, "lictor_backup_age_seconds")),
-        (Some(1.0), None)
-    );
-    assert!(server.output().contains("backup: cannot read backup.directory"), "{}", server.output());
+    until("the metrics show the failure", || (metric(&server, "lictor_backup_failing") == Some(1.0)).then_some(()));
+    assert_eq!(metric(&server, "lictor_backup_age_seconds"), None);
+    until("the failure is logged", || server.output().contains("backup: cannot read backup.directory").then_some(()));
 
     fs::create_dir(&backups).unwrap();
     wait_for_status(&other, " old, on s1.");
     assert!(!lictor(&other, &["status"]).1.contains("failing"));
-    assert_eq!(metric(&server, "lictor_backup_failing"), Some(0.0));
+    until("the metrics show the recovery", || (metric(&server, "lictor_backup_failing") == Some(0.0)).then_some(()));
 }

@@ -1,4 +1,4 @@
-//! The change stream over HTTP.
+//! Tests the change stream over HTTP.
 
 use std::io::{BufRead as _, BufReader, Lines, Write as _};
 use std::net::TcpStream;
@@ -189,7 +189,8 @@ fn slow_reader_delays_no_write_and_gets_merged_changes() {
     let agent = Agent::dev();
     let mut stream = Stream::open(&agent, "prefix=");
     let mut last = stream.unit();
-    // The client reads nothing while the writes exceed the socket buffers and the server's journal together.
+    // The client stops reading, and the writes exceed the combined capacity of the socket buffers and the server's
+    // journal.
     let value = vec![b'x'; 512 << 10];
     (0..64).for_each(|_| agent.put("/v1/kv/large", &value));
     agent.put("/v1/kv/last", b"1");

@@ -1,4 +1,4 @@
-//! What is registered with an agent, and the checks that it runs, as they look from outside.
+//! Black-box tests of service registration, health checks and user events on an agent.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -11,18 +11,18 @@ use std::time::{Duration, Instant};
 
 use lictor_core::state_file::UNFINISHED;
 use lictor_tests::agent::{Signal, server_options};
-use lictor_tests::cluster::{check_state, client, joining, server_of, wait_for_members};
+use lictor_tests::cluster::{check_state, client, joining, own_address, server_of, wait_for_members};
 use lictor_tests::{Agent, until};
 use serde_json::{Value, json};
 
-/// The interval of every check here.
+/// The interval of every check in these tests.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The name of every agent here that is alone.
+/// The node name of the single server in these tests.
 const NODE: &str = "alone";
 
-/// A server of its own, on a data directory.
-fn alone(directory: &Path, more: &[String]) -> Agent {
+/// Starts a single server that stores its data in `directory`, and waits for a leader.
+fn start_single_server(directory: &Path, more: &[String]) -> Agent {
     let mut options = server_options(directory);
     options.push(format!("-node={NODE}"));
     options.extend_from_slice(more);
@@ -36,18 +36,18 @@ fn register(agent: &Agent, what: &str, definition: &Value) {
     assert_eq!((answer.status, answer.text()), (200, ""), "{definition}");
 }
 
-/// Asks for something that is answered with nothing.
-fn tell(agent: &Agent, target: &str) {
+/// Sends a PUT request, and asserts that the response has status 200 and an empty body.
+fn put_empty(agent: &Agent, target: &str) {
     let answer = agent.ask("PUT", target, b"");
     assert_eq!((answer.status, answer.text()), (200, ""), "{target}");
 }
 
-/// Waits until a check is in a state, in the catalog.
+/// Waits until the catalog reports the given state for a check.
 fn wait_for_state(agent: &Agent, check: &str, state: &str) {
     until(&format!("{check} is {state}"), || (check_state(agent, NODE, check).as_deref() == Some(state)).then_some(()));
 }
 
-/// A web server whose answers all have one status, which can be changed. Only `/moved` is elsewhere.
+/// A web server that responds with a configurable status code, except that `/moved` always redirects.
 struct Web {
     address: SocketAddr,
     status: Arc<AtomicU16>,
@@ -65,7 +65,7 @@ impl Web {
                 if ended.load(Ordering::Relaxed) {
                     return;
                 }
-                // A client that goes away is its own affair.
+                // Ignore clients that disconnect.
                 let Ok(mut stream) = stream else { continue };
                 let mut request = [0; 4096];
                 let length = stream.read(&mut request).unwrap_or(0);
@@ -84,19 +84,20 @@ impl Web {
 impl Drop for Web {
     fn drop(&mut self) {
         self.closed.store(true, Ordering::Relaxed);
-        // The thread looks up only if somebody comes.
+        // Connect once to wake the thread, which checks the flag only after accepting a connection.
         let _ = std::net::TcpStream::connect(self.address);
     }
 }
 
 #[test]
-fn the_states_of_checks_follow_reality() {
+fn check_states_follow_their_targets() {
     let directory = tempfile::tempdir().unwrap();
-    let agent = alone(&directory.path().join("data"), &[]);
+    let agent = start_single_server(&directory.path().join("data"), &[]);
     let exit = directory.path().join("exit");
     fs::write(&exit, "0").unwrap();
     let web = Web::start();
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    // No other test uses this address, so the port stays free while the listener is closed.
+    let listener = TcpListener::bind((own_address().trim_start_matches("-bind="), 0)).unwrap();
     let tcp = listener.local_addr().unwrap();
     register(&agent, "service", &json!({"Name": "web", "Port": 80, "Check": {"TTL": "600s"}}));
     let checks = [
@@ -115,11 +116,11 @@ fn the_states_of_checks_follow_reality() {
         wait_for_state(&agent, id, "passing");
     }
     assert_eq!(check_state(&agent, NODE, "service:web").as_deref(), Some("critical"), "nobody has told of it");
-    tell(&agent, "/v1/agent/check/pass/service:web?note=well");
+    put_empty(&agent, "/v1/agent/check/pass/service:web?note=well");
     wait_for_state(&agent, "service:web", "passing");
     until("the service is healthy", || (healthy(&agent) == 1).then_some(()));
 
-    // Each change of reality, and what is to be seen of it.
+    // Each entry has a check, its expected state, and the change that causes that state.
     let exits = |code: &str| fs::write(&exit, code).unwrap();
     let answers = |status| web.status.store(status, Ordering::Relaxed);
     let changes: [(&str, &str, &dyn Fn()); 5] = [
@@ -133,42 +134,42 @@ fn the_states_of_checks_follow_reality() {
         let start = Instant::now();
         change();
         wait_for_state(&agent, id, state);
-        seen_in_time(start, id, state);
+        assert_seen_in_time(start, id, state);
     }
     let start = Instant::now();
     drop(listener);
     wait_for_state(&agent, "tcp", "critical");
-    seen_in_time(start, "tcp", "critical");
+    assert_seen_in_time(start, "tcp", "critical");
     until("the service is not healthy", || (healthy(&agent) == 0).then_some(()));
     let start = Instant::now();
     let _listener = TcpListener::bind(tcp).unwrap();
     answers(204);
     wait_for_state(&agent, "tcp", "passing");
     wait_for_state(&agent, "http", "passing");
-    seen_in_time(start, "tcp and http", "passing");
+    assert_seen_in_time(start, "tcp and http", "passing");
     until("the service is healthy again", || (healthy(&agent) == 1).then_some(()));
 }
 
-/// How many instances of the service pass all their checks.
+/// Returns the number of instances of the service `web` that pass all their checks.
 fn healthy(agent: &Agent) -> usize {
     agent.get("/v1/health/service/web?passing").json().as_array().unwrap().len()
 }
 
-/// A run that has begun before the change may still tell the old state; the next one may not. Each takes its time on a busy
-/// machine.
-fn seen_in_time(start: Instant, check: &str, state: &str) {
+/// Asserts that a check reported a change in time. If a check run started before the change, it may still report the
+/// old state. The next run must report the new state. The time limit includes a margin for busy machines.
+fn assert_seen_in_time(start: Instant, check: &str, state: &str) {
     let elapsed = start.elapsed();
     println!("{check} was {state} {elapsed:?} after it changed");
     assert!(elapsed < INTERVAL + Duration::from_secs(4), "{check} was {state} only after {elapsed:?}");
 }
 
 #[test]
-fn a_check_that_nobody_tells_of_in_time_is_critical() {
+fn ttl_check_becomes_critical_without_updates() {
     let directory = tempfile::tempdir().unwrap();
-    let agent = alone(directory.path(), &[]);
+    let agent = start_single_server(directory.path(), &[]);
     register(&agent, "check", &json!({"ID": "ttl", "Name": "a promise", "TTL": "1s"}));
     let start = Instant::now();
-    tell(&agent, "/v1/agent/check/pass/ttl");
+    put_empty(&agent, "/v1/agent/check/pass/ttl");
     let state = || agent.get("/v1/agent/checks").json()["ttl"]["Status"].clone();
     until("what was told holds no longer", || (state() == "critical").then_some(()));
     let elapsed = start.elapsed();
@@ -179,18 +180,18 @@ fn a_check_that_nobody_tells_of_in_time_is_critical() {
 }
 
 #[test]
-fn registrations_maintenance_and_states_outlive_a_crash() {
+fn registrations_maintenance_and_states_survive_a_crash() {
     let directory = tempfile::tempdir().unwrap();
-    let agent = alone(directory.path(), &[]);
+    let agent = start_single_server(directory.path(), &[]);
     register(&agent, "service", &json!({"ID": "web1", "Name": "web", "Tags": ["a", "b"], "Port": 8080}));
     register(&agent, "service", &json!({"ID": "web2", "Name": "web", "Port": 8081}));
     register(&agent, "service", &json!({"ID": "gone", "Name": "gone"}));
     register(&agent, "check", &json!({"ID": "ttl", "Name": "a promise", "ServiceID": "web1", "TTL": "600s"}));
-    tell(&agent, "/v1/agent/check/warn/ttl?note=limping");
-    tell(&agent, "/v1/agent/service/maintenance/web2?enable=true&reason=repair");
-    tell(&agent, "/v1/agent/maintenance?enable=true&reason=move");
-    tell(&agent, "/v1/agent/service/deregister/gone");
-    // All but the server's own, whose port is another one after each start.
+    put_empty(&agent, "/v1/agent/check/warn/ttl?note=limping");
+    put_empty(&agent, "/v1/agent/service/maintenance/web2?enable=true&reason=repair");
+    put_empty(&agent, "/v1/agent/maintenance?enable=true&reason=move");
+    put_empty(&agent, "/v1/agent/service/deregister/gone");
+    // Exclude the server's own service, whose port changes with each start.
     let registered = |agent: &Agent| {
         let mut services = agent.get("/v1/agent/services").json();
         assert!(services.as_object_mut().unwrap().remove("consul").is_some());
@@ -199,14 +200,15 @@ fn registrations_maintenance_and_states_outlive_a_crash() {
     let (services, checks) = (registered(&agent), agent.get("/v1/agent/checks").json());
     let names: Vec<_> = checks.as_object().unwrap().keys().cloned().collect();
     assert_eq!(names, ["_node_maintenance", "_service_maintenance:web2", "ttl"]);
-    // The state of a check is kept soon, not at once: a crash in the moment after may cost it, and no more.
+    // Check states are saved after a short delay. An immediate crash could therefore lose the latest state, but no
+    // other data.
     let states = directory.path().join("agent/states");
     // A file that is still being written has a temporary name.
     let is_complete = |file: &fs::DirEntry| !file.file_name().to_string_lossy().ends_with(UNFINISHED);
     until("the state is kept", || fs::read_dir(&states).ok()?.flatten().find(is_complete));
     agent.end(Signal::KILL);
 
-    let agent = alone(directory.path(), &[]);
+    let agent = start_single_server(directory.path(), &[]);
     assert_eq!(registered(&agent), services);
     assert_eq!(agent.get("/v1/agent/checks").json(), checks);
     wait_for_state(&agent, "ttl", "warning");
@@ -215,17 +217,18 @@ fn registrations_maintenance_and_states_outlive_a_crash() {
     until("what was deregistered stays away", || {
         (agent.get("/v1/catalog/service/gone").json() == json!([])).then_some(())
     });
-    tell(&agent, "/v1/agent/maintenance?enable=false");
+    put_empty(&agent, "/v1/agent/maintenance?enable=false");
     until("maintenance is over", || check_state(&agent, NODE, "_node_maintenance").is_none().then_some(()));
 }
 
-/// The processes of a group, of those that run.
+/// Returns the running processes in the process group of `leader`.
 fn group(leader: i32) -> Vec<String> {
     let mut found = Vec::new();
     for process in fs::read_dir("/proc").unwrap().flatten() {
-        // It may end while we look.
+        // The process may exit during the scan.
         let Ok(stat) = fs::read_to_string(process.path().join("stat")) else { continue };
-        // 12 (a name) S 1 12 …: state, parent, group. A zombie has ended.
+        // The format is `12 (name) S 1 12 …`. The name is followed by the state, the parent and the group. A zombie
+        // counts as exited.
         let Some((_, rest)) = stat.rsplit_once(") ") else { continue };
         let fields: Vec<&str> = rest.split(' ').collect();
         if fields[0] != "Z" && fields[2].parse() == Ok(leader) {
@@ -243,12 +246,12 @@ fn output_of(agent: &Agent, check: &str) -> Option<String> {
 }
 
 #[test]
-fn options_of_checks_outlive_a_crash_and_the_reason_is_told_at_once() {
+fn check_options_survive_a_crash_and_the_reason_is_synced_immediately() {
     let directory = tempfile::tempdir().unwrap();
     let web = Web::start();
     let url = format!("http://{}/moved", web.address);
     let refused = json!({"Name": "web", "Check": {"HTTP": url, "Intervall": "1s"}}).to_string();
-    let agent = alone(directory.path(), &[]);
+    let agent = start_single_server(directory.path(), &[]);
     let answer = agent.ask("PUT", "/v1/agent/service/register", refused.as_bytes());
     assert!(answer.status == 400 && answer.text().contains("did you mean interval?"), "{answer:?}");
     for (id, keeps) in [("followed", false), ("kept", true)] {
@@ -256,19 +259,19 @@ fn options_of_checks_outlive_a_crash_and_the_reason_is_told_at_once() {
     }
     let check = |agent: &Agent| {
         wait_for_state(agent, "followed", "passing");
-        // It begins as critical, and changes of output alone come minutes later.
+        // The check starts as critical, so only its output changes. Such a change is normally synced minutes later.
         until("the catalog has the reason", || output_of(agent, "kept").filter(|output| output.contains(": 302 Said")));
         assert_eq!(check_state(agent, NODE, "kept").as_deref(), Some("critical"));
     };
     check(&agent);
     agent.end(Signal::KILL);
-    check(&alone(directory.path(), &[]));
+    check(&start_single_server(directory.path(), &[]));
 }
 
 #[test]
-fn a_script_that_hangs_is_ended_with_all_its_children() {
+fn hanging_script_is_killed_with_all_its_children() {
     let directory = tempfile::tempdir().unwrap();
-    let agent = alone(&directory.path().join("data"), &[]);
+    let agent = start_single_server(&directory.path().join("data"), &[]);
     let started = directory.path().join("started");
     let script = format!("(sleep 1000 & sleep 1001) & echo $$ >> {}; sleep 1002", started.display());
     register(
@@ -293,25 +296,25 @@ fn a_script_that_hangs_is_ended_with_all_its_children() {
     });
     wait_for_state(&agent, "hangs", "critical");
 
-    // One that is being run when its check goes, ends as well.
+    // Deregistering the check also kills a script that is still running.
     let last = runs(3);
-    tell(&agent, "/v1/agent/check/deregister/hangs");
+    put_empty(&agent, "/v1/agent/check/deregister/hangs");
     for run in &last {
         until("nothing is left of any", || group(*run).is_empty().then_some(()));
     }
-    // None of those that came in between has been overlooked.
+    // Also check the runs that started in the meantime.
     for run in runs(3) {
         until("nothing is left of any", || group(run).is_empty().then_some(()));
     }
 }
 
 #[test]
-fn a_reload_deregisters_what_is_gone_from_the_files() {
+fn reload_deregisters_services_removed_from_the_files() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("services.json");
     let both = r#"{"services": [{"name": "stays", "port": 1}, {"name": "goes", "check": {"ttl": "60s"}}]}"#;
     fs::write(&file, both).unwrap();
-    let agent = alone(&directory.path().join("data"), &[format!("-config-file={}", file.display())]);
+    let agent = start_single_server(&directory.path().join("data"), &[format!("-config-file={}", file.display())]);
     register(&agent, "service", &json!({"Name": "registered"}));
     let services = || {
         let services = agent.get("/v1/catalog/services").json();
@@ -327,7 +330,7 @@ fn a_reload_deregisters_what_is_gone_from_the_files() {
     assert!(check_state(&agent, NODE, "service:goes").is_none());
     assert_eq!(agent.get("/v1/agent/checks").json(), json!({}));
 
-    // A file that cannot be read changes nothing, and ends nothing.
+    // An invalid file neither changes the registrations nor stops the agent.
     fs::write(&file, "{").unwrap();
     agent.signal(Signal::HUP);
     until("it is told", || agent.output().contains("keeping the previous configuration").then_some(()));
@@ -359,7 +362,7 @@ fn an_event_reaches_another_agent_once() {
     until("all have arrived", || (listed(&server).len() >= fired.len()).then_some(()));
     assert_eq!(sorted(listed(&server)), sorted(fired.clone()));
 
-    // A join is an exchange of all that both know, the latest events among it: none of them counts again.
+    // A join exchanges the full state, including recent events. These events must not be delivered again.
     let target = format!("/v1/agent/join/{}", other.gossip());
     assert_eq!(server.ask("PUT", &target, b"").status, 200);
     let last = other.ask("PUT", "/v1/event/fire/deploy", b"last").json()["ID"].as_str().unwrap().to_owned();

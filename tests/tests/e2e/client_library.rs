@@ -1,4 +1,5 @@
-//! Every part of the client library against a real agent, and against Consul if `LICTOR_TEST_CONSUL` names its binary.
+//! Tests every part of the client library against a real agent. Also tests against Consul if `LICTOR_TEST_CONSUL` names
+//! a Consul binary.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -26,7 +27,8 @@ const SECOND_GOSSIP_KEY: &str = "HS5lJ+XuTlYKWaeGYyG+/A==";
 const NODE: &str = "library";
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Writes the configuration that both agents get, with `extra` settings. Returns the option that loads it.
+/// Writes the configuration that Lictor and Consul both use, with the `extra` settings added. Returns the option that
+/// loads the configuration.
 fn config_option(directory: &Path, mut extra: Value) -> String {
     extra["node_name"] = NODE.into();
     extra["encrypt"] = GOSSIP_KEY.into();
@@ -97,7 +99,8 @@ async fn eventually<T>(what: &str, attempt: impl AsyncFn() -> Option<T>) -> T {
 fn use_everything(address: &str) {
     let client = Client::new(address).with_token(ROOT);
     let all = async {
-        eventually("the node is registered", async || client.catalog().node(NODE).await.ok()?).await;
+        // Sessions need the check `serfHealth`, which the leader may register after the agent has registered its node.
+        eventually("the node has its check", async || client.health().node(NODE).await.ok()?.pop()).await;
         keys(&client).await;
         transactions(&client).await;
         sessions(&client).await;

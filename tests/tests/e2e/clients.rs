@@ -1,4 +1,5 @@
-//! Today's clients: two libraries, which `.ci/run` installs, and the blocking reads that such clients rely on.
+//! Tests two third-party Consul client libraries, and the blocking queries that such clients rely on. `.ci/run`
+//! installs the libraries.
 
 use std::process::Command;
 use std::time::Duration;
@@ -7,10 +8,11 @@ use lictor_tests::agent::Process;
 use lictor_tests::{Agent, Http, require, until};
 use serde_json::json;
 
-/// The time for which a read that should block is watched.
-const A_WHILE: Duration = Duration::from_millis(200);
+/// How long a query must stay unanswered to count as blocking.
+const BLOCKING_TIME: Duration = Duration::from_millis(200);
 
-/// Runs a script that uses `library`, a client of Consul, against an agent. `import` are arguments that load the library.
+/// Runs a script against an agent. The script uses the Consul client `library`. `program` is first run with the
+/// arguments in `import`, to test whether it can load the library.
 fn run_script(program: &str, library: &str, import: [&str; 2], script: &str) {
     let loaded = Command::new(program).args(import).output().ok().filter(|output| output.status.success());
     let Some(_) = require(library, loaded.ok_or(format!("{program} or the library is not installed"))) else { return };
@@ -29,15 +31,15 @@ fn py_consul_works() {
 }
 
 #[test]
-fn npms_consul_works() {
+fn npm_consul_works() {
     run_script("node", "npm-consul", ["-e", "require('consul')"], "npm_consul.js");
 }
 
-/// Sends a blocking read, and checks that it waits.
+/// Sends a blocking query and asserts that it blocks.
 fn block(agent: &Agent, target: &str) -> Http {
     let mut http = agent.http();
     http.send("GET", target, b"").unwrap();
-    assert!(http.is_silent(A_WHILE), "{target}");
+    assert!(http.is_silent(BLOCKING_TIME), "{target}");
     http
 }
 
@@ -47,17 +49,18 @@ fn register(agent: &Agent, id: &str, port: u32) {
 }
 
 #[test]
-fn filtered_query_sleeps_through_what_its_filter_leaves_out() {
+fn filtered_query_keeps_blocking_on_changes_that_its_filter_excludes() {
     let agent = Agent::dev();
     agent.wait_for_leader();
     register(&agent, "ours", 80);
     let read = "/v1/health/service/web?filter=Service.ID==ours";
     let mut ports = 81..;
-    // A query that arrives after the write is answered at once: its client may have missed anything.
+    // Retry if the query arrives after the write. Such a query returns immediately, because its client may have missed
+    // a change.
     let mut blocked = until("a query sleeps through a change of another instance", || {
         let mut blocked = block(&agent, &format!("{read}&index={}", agent.get(read).index()));
         register(&agent, "other", ports.next()?);
-        blocked.is_silent(A_WHILE).then_some(blocked)
+        blocked.is_silent(BLOCKING_TIME).then_some(blocked)
     });
     register(&agent, "ours", 81);
     assert_eq!(blocked.read().unwrap().json()[0]["Service"]["Port"], 81);
@@ -78,7 +81,7 @@ fn read_of_a_service_blocks_on_its_hash() {
     let mut blocked = block(&agent, &target);
     register("db", 1);
     register("web", 80);
-    assert!(blocked.is_silent(A_WHILE));
+    assert!(blocked.is_silent(BLOCKING_TIME));
     assert_eq!(agent.get(&format!("{target}&wait=1ms")).json()["Port"], 80);
     register("web", 81);
     assert_eq!(blocked.read().unwrap().json()["Port"], 81);

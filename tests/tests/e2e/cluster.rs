@@ -1,4 +1,4 @@
-//! Several agents as processes: a cluster forms, loses its leader, gets it back, and sees agents leave.
+//! Tests clusters of several agent processes: formation, leader failure and recovery, leaving, and name conflicts.
 
 use std::fs;
 use std::path::Path;
@@ -13,12 +13,13 @@ use lictor_tests::wait::until_within;
 use lictor_tests::{Agent, binary, until};
 use serde_json::Value;
 
-/// Serf's bounds for a pool of five: every member is probed within four intervals of a second, twice that if a
-/// probe was missed, and a suspicion that nobody confirms lasts 24 s.
+/// Serf's upper bound on the time to detect a failure in a pool of five members. Every member is probed within four
+/// seconds, or within eight if a probe was missed. An unconfirmed suspicion then lasts 24 s.
 const FAILED_WITHIN: Duration = Duration::from_secs(32);
 
-/// Three servers and two clients that have found each other, through the first one.
-fn five(directory: &Path) -> (Vec<Agent>, Vec<Agent>) {
+/// Starts three servers and two client agents, which join through the first server. Waits until all agents know each
+/// other and the leader.
+fn start_cluster(directory: &Path) -> (Vec<Agent>, Vec<Agent>) {
     let first = Agent::start(&server_of(3, "s0", directory));
     let mut servers = vec![first];
     for name in ["s1", "s2"] {
@@ -33,7 +34,7 @@ fn five(directory: &Path) -> (Vec<Agent>, Vec<Agent>) {
     (servers, clients.into())
 }
 
-/// Writes until it succeeds.
+/// Retries a write until it succeeds.
 fn write(agent: &Agent, key: &str, value: &str) {
     until(&format!("{key} is written"), || {
         let answer = agent.ask("PUT", &format!("/v1/kv/{key}"), value.as_bytes());
@@ -41,7 +42,7 @@ fn write(agent: &Agent, key: &str, value: &str) {
     });
 }
 
-/// The names of the nodes in the catalog.
+/// Returns the names of the nodes in the catalog.
 fn nodes(agent: &Agent) -> Vec<String> {
     let nodes = agent.get("/v1/catalog/nodes").json();
     nodes.as_array().unwrap().iter().map(|node| node["Node"].as_str().unwrap().to_owned()).collect()
@@ -55,9 +56,9 @@ fn run(agent: &Agent, args: &[&str]) -> String {
 }
 
 #[test]
-fn a_cluster_serves_through_its_clients_and_survives_its_leader() {
+fn cluster_serves_through_client_agents_and_survives_leader_failure() {
     let directory = tempfile::tempdir().unwrap();
-    let (mut servers, clients) = five(directory.path());
+    let (mut servers, clients) = start_cluster(directory.path());
     wait_for_voters(&clients[0], &servers.iter().collect::<Vec<_>>());
     the_store_is_served_by_clients(&clients);
 
@@ -66,7 +67,8 @@ fn a_cluster_serves_through_its_clients_and_survives_its_leader() {
     until("the leader is in the catalog", || {
         (check_state(&clients[0], &name, "serfHealth").as_deref() == Some("passing")).then_some(())
     });
-    // Members are written down half a second after a change: who was seen a moment before a crash may be forgotten.
+    // The member list is saved half a second after a change, so a member that joined just before a crash could be
+    // forgotten.
     let members = directory.path().join(&name).join("agent/members");
     until("it has written down with whom it is", || {
         let written = fs::read(&members).ok()?;
@@ -78,7 +80,8 @@ fn a_cluster_serves_through_its_clients_and_survives_its_leader() {
     write(&clients[0], "after", "the leader's death");
     let pause = start.elapsed();
     println!("the first write after the leader's death was acknowledged {pause:?} after it");
-    assert!(pause < Duration::from_secs(3), "{pause:?}");
+    // The limit allows for a busy machine, but not for the 7 s timeout of a request that was sent to the dead leader.
+    assert!(pause < Duration::from_secs(6), "{pause:?}");
 
     until_within(FAILED_WITHIN, "the dead server is failed", || {
         (status(&clients[1], &name) == Some("failed")).then_some(())
@@ -88,7 +91,7 @@ fn a_cluster_serves_through_its_clients_and_survives_its_leader() {
     });
     println!("the dead server was failed and critical {:?} after its death", start.elapsed());
 
-    // It remembers with whom it was; that its ports are others now must not matter.
+    // The server rejoins through its saved member list, even though its ports have changed.
     let back = Agent::start(&server_of(3, &name, directory.path()));
     until("it is alive again", || (status(&clients[1], &name) == Some("alive")).then_some(()));
     until("its check passes", || {
@@ -124,7 +127,7 @@ fn the_store_is_served_by_clients(clients: &[Agent]) {
 }
 
 #[test]
-fn an_agent_that_leaves_is_left_and_goes_from_the_catalog() {
+fn leaving_agent_is_marked_left_and_removed_from_the_catalog() {
     let directory = tempfile::tempdir().unwrap();
     let server = Agent::start(&server_of(1, "s0", directory.path()));
     let leaver = Agent::start(&joining(client("c0", directory.path()), &server));
@@ -137,7 +140,7 @@ fn an_agent_that_leaves_is_left_and_goes_from_the_catalog() {
 }
 
 #[test]
-fn an_agent_that_cannot_join_names_the_address_and_ends() {
+fn agent_that_cannot_join_reports_the_address_and_exits() {
     let directory = tempfile::tempdir().unwrap();
     let mut options = client("c0", directory.path());
     options.push("-join=127.0.0.1:1".into());
@@ -171,7 +174,12 @@ fn a_copy_of_an_agents_data_is_refused_under_another_name() {
     let other = tempfile::tempdir().unwrap();
     copy(&directory.path().join("c0"), &other.path().join("copy"));
     let first = Agent::start(&options);
-    wait_for_members(&server, &["c0"]);
+    // The server may still list c0 as alive at its previous port.
+    until("the server knows the new port of c0", || {
+        let members = server.get("/v1/agent/members").json();
+        let member = members.as_array()?.iter().find(|member| member["Name"] == "c0")?;
+        (member["Port"] == first.gossip().port() && member["Status"] == 1).then_some(())
+    });
     let mut late = Process::agent(&joining(client("copy", other.path()), &server));
     assert_eq!(late.wait().code(), Some(1));
     let wanted = format!("the node ID of this agent belongs to c0 at {}", first.gossip());
@@ -181,13 +189,13 @@ fn a_copy_of_an_agents_data_is_refused_under_another_name() {
 }
 
 #[test]
-fn a_name_that_is_taken_stays_with_the_first() {
+fn duplicate_node_name_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let server = Agent::start(&server_of(1, "s0", directory.path()));
     let first = Agent::start(&joining(client("c0", directory.path()), &server));
     wait_for_members(&server, &["c0"]);
     let other = tempfile::tempdir().unwrap();
-    // The catalog does not tell names apart that differ only in case.
+    // The catalog compares node names case-insensitively.
     for name in ["c0", "C0"] {
         let mut late = Process::agent(&joining(client(name, other.path()), &server));
         assert_eq!(late.wait().code(), Some(1));

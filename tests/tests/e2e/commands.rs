@@ -1,4 +1,4 @@
-//! Commands that go on for a while, or carry a lot: `lock`, `watch`, `kv export` and `kv import`.
+//! Tests the commands that run for a long time or transfer a lot of data: `lock`, `watch`, `kv export` and `kv import`.
 
 use std::fs;
 use std::io::Write as _;
@@ -8,6 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::process::{Command, Output, Stdio};
 
 use lictor_tests::agent::{Process, Signal};
+use lictor_tests::cluster::own_address;
 use lictor_tests::{Agent, binary, until};
 use serde_json::json;
 
@@ -32,7 +33,7 @@ fn stdout(output: &Output) -> &str {
 }
 
 #[test]
-fn a_command_under_a_lock_has_its_token_and_its_end_is_told() {
+fn lock_passes_a_fencing_token_and_reports_the_exit_status() {
     let agent = dev();
     let line = "echo $CONSUL_LOCK_HELD $LICTOR_LOCK_KEY $LICTOR_LOCK_SESSION $LICTOR_LOCK_INDEX";
     let held = run(&agent, &["lock", "a/b/", line]);
@@ -83,7 +84,7 @@ fn signals_reach_the_command_under_a_lock() {
 }
 
 #[test]
-fn a_command_that_does_not_end_with_its_lock_is_killed() {
+fn command_that_ignores_sigterm_is_killed_after_the_lock_is_lost() {
     let agent = dev();
     let line = "trap '' TERM; echo up; while :; do sleep 0.01; done";
     let mut lock = Process::run(lictor(&agent, &["lock", "-verbose", "a", line]));
@@ -126,7 +127,7 @@ fn a_tree_that_is_exported_can_be_imported() {
 }
 
 #[test]
-fn slashes_too_many_do_no_harm_to_who_reads() {
+fn extra_slashes_in_keys_are_ignored_by_reads() {
     let agent = dev();
     agent.put("/v1/kv/a/b", b"1");
     for key in ["a/b", "/a/b", "//a/b", "a///b"] {
@@ -139,7 +140,7 @@ fn slashes_too_many_do_no_harm_to_who_reads() {
 }
 
 #[test]
-fn a_watch_runs_its_command_on_each_change_and_on_no_other() {
+fn watch_runs_its_command_only_for_relevant_changes() {
     let agent = dev();
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("seen");
@@ -179,14 +180,15 @@ fn a_watch_leaves_no_command_behind() {
         watch.signal(signal);
         watch.wait();
         let stat = || fs::read_to_string(format!("/proc/{}/stat", child.trim()));
-        // Where nobody takes the status of orphans, they stay as zombies.
+        // If no process reaps orphans, they remain as zombies.
         until("the command has ended", || stat().map_or(true, |stat| stat.contains(") Z ")).then_some(()));
     }
 }
 
 #[test]
-fn that_nobody_is_there_is_told_as_each_command_of_consul_tells_it() {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+fn unreachable_agent_is_reported_in_consul_wording() {
+    // No other test uses this address, so the port stays closed.
+    let listener = TcpListener::bind((own_address().trim_start_matches("-bind="), 0)).unwrap();
     let address = listener.local_addr().unwrap().to_string();
     drop(listener);
     let dial = format!("dial tcp {address}: connect: connection refused");
@@ -212,7 +214,7 @@ fn that_nobody_is_there_is_told_as_each_command_of_consul_tells_it() {
 }
 
 #[test]
-fn who_does_not_read_on_hears_nothing_and_what_is_lost_is_told() {
+fn closed_pipe_is_ignored_and_failed_write_is_reported() {
     let run = |args: &[&str], out: Stdio| {
         let child = Command::new(binary::lictor()).args(args).stdout(out).stderr(Stdio::piped()).spawn();
         let output = child.unwrap().wait_with_output().unwrap();
@@ -230,7 +232,7 @@ fn who_does_not_read_on_hears_nothing_and_what_is_lost_is_told() {
 }
 
 #[test]
-fn help_follows_what_is_wrong_with_the_arguments() {
+fn usage_follows_an_argument_error() {
     let cases: [(&[&str], &str); 9] = [
         (&["event"], "Event name must be specified\n\n"),
         (&["event", "-name=x", "two", "words"], "Too many command line arguments.\n\n"),

@@ -1,4 +1,4 @@
-//! The everyday commands: `services`, JSON output, hints, and snapshots in pipes.
+//! Tests everyday use of the commands: `services`, JSON output, hints, and snapshots in pipes.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -27,7 +27,7 @@ fn json_of(agent: &Agent, args: &str) -> Value {
     serde_json::from_str(&output).unwrap_or_else(|error| panic!("{args}: {error}\n{output}{errors}"))
 }
 
-/// Runs a program that finds the binary in `$LICTOR`, and returns its exit status and all its output.
+/// Runs a program with the binary's path in `$LICTOR`, and returns its exit status and combined output.
 fn with_binary(agent: &Agent, program: &str, args: &[&str]) -> (i32, String) {
     let mut command = Command::new(program);
     command.args(args).env("LICTOR", binary::lictor()).env("CONSUL_HTTP_ADDR", agent.address().to_string());
@@ -35,7 +35,7 @@ fn with_binary(agent: &Agent, program: &str, args: &[&str]) -> (i32, String) {
     (output.status.code().unwrap(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 
-/// Asserts that a command prints a hint on a terminal, and none in a pipe.
+/// Asserts that a command prints a hint if its output is a terminal, but not if its output is a pipe.
 #[track_caller]
 fn assert_hint(agent: &Agent, args: &str, hint: &str) {
     let script = format!("\"$LICTOR\" {args}");
@@ -125,7 +125,7 @@ fn commands_that_show_something_print_json() {
 }
 
 #[test]
-fn a_terminal_is_told_when_a_command_did_nothing() {
+fn terminal_shows_a_hint_when_a_command_did_nothing() {
     if !require_program("script") {
         return;
     }
@@ -148,7 +148,7 @@ fn a_terminal_is_told_when_a_command_did_nothing() {
 }
 
 #[test]
-fn a_terminal_is_told_why_a_request_was_denied() {
+fn terminal_shows_why_a_request_was_denied() {
     if !require_program("script") {
         return;
     }

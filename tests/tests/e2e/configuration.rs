@@ -1,4 +1,4 @@
-//! Configuration files, archives of Consul, and the surroundings of an agent: systemd and containers.
+//! Tests configuration files, Consul snapshot archives, and running an agent under systemd and in containers.
 
 use std::fs;
 use std::io::Write as _;
@@ -53,7 +53,7 @@ fn files_in_hcl_define_services_watches_and_settings() {
 }
 
 #[test]
-fn a_cluster_moves_out_and_in_by_archives_of_consul() {
+fn state_can_be_exported_and_imported_as_a_consul_archive() {
     let directory = tempfile::tempdir().unwrap();
     let archive = directory.path().join("consul.snap").display().to_string();
     let (one, other) = (Agent::dev(), Agent::dev());
@@ -76,7 +76,7 @@ fn a_cluster_moves_out_and_in_by_archives_of_consul() {
 }
 
 #[test]
-fn systemd_is_told_how_the_agent_is() {
+fn systemd_is_notified_of_the_agent_state() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
@@ -96,7 +96,8 @@ fn systemd_is_told_how_the_agent_is() {
     assert_eq!(next(), "STOPPING=1");
 }
 
-/// Returns the arguments by which `unshare` makes an agent the first process of a container; `None` if that cannot be done here.
+/// Returns the `unshare` arguments that make an agent PID 1 of a container, or `None` if this machine does not allow
+/// that.
 fn container() -> Option<[&'static str; 4]> {
     let unshare = ["--pid", "--fork", "--kill-child", "--mount-proc"];
     let tried = Command::new("unshare").args(unshare).arg("true").output().ok().filter(|done| done.status.success());
@@ -104,7 +105,7 @@ fn container() -> Option<[&'static str; 4]> {
 }
 
 #[test]
-fn first_process_on_a_terminal_leaves_its_cluster_on_ctrl_c() {
+fn pid_1_on_a_terminal_leaves_its_cluster_on_ctrl_c() {
     let Some(unshare) = container() else { return };
     if !require_program("script") {
         return;
@@ -129,7 +130,7 @@ fn first_process_on_a_terminal_leaves_its_cluster_on_ctrl_c() {
 }
 
 #[test]
-fn first_process_of_a_container_reaps_what_others_leave_behind() {
+fn pid_1_of_a_container_reaps_orphans() {
     let Some(unshare) = container() else { return };
     let mut command = Command::new("unshare");
     command.args(unshare);
@@ -139,13 +140,13 @@ fn first_process_of_a_container_reaps_what_others_leave_behind() {
         fs::read_to_string(path).unwrap_or_default().split_whitespace().map(str::to_owned).collect::<Vec<_>>()
     };
     let first = children(&agent.id().to_string()).remove(0);
-    // Each run leaves a process behind that has lost its parent.
+    // Each run of the check leaves an orphaned process behind.
     let orphan = "(sleep 0.01 >/dev/null 2>&1 &); date +%N";
     let check = json!({ "Name": "orphans", "Args": ["/bin/sh", "-c", orphan], "Interval": "1s" });
     assert_eq!(agent.ask("PUT", "/v1/agent/check/register", check.to_string().as_bytes()).status, 200);
     let output = || json_of(&agent, "/v1/agent/checks")["orphans"]["Output"].as_str().unwrap_or_default().to_owned();
     let one = until("the check runs", || Some(output()).filter(|output| !output.is_empty()));
     until("it runs again", || (output() != one).then_some(()));
-    // The agent alone is left, once the last one is reaped.
+    // Once the last orphan is reaped, the agent is the only remaining child.
     until("nothing is left of them", || (children(&first).len() == 1).then_some(()));
 }

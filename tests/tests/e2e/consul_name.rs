@@ -1,4 +1,4 @@
-//! The binary under the name `consul`, and `version -format=json`.
+//! Tests the binary when it is invoked as `consul`, and `version -format=json`.
 
 use lictor_tests::installed::{Installed, ask, ready_file};
 use lictor_tests::until;
@@ -7,7 +7,7 @@ use serde_json::Value;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 #[test]
-fn first_line_of_the_version_is_consuls_only_under_that_name() {
+fn version_starts_with_consul_only_when_invoked_as_consul() {
     let installed = Installed::create();
     let (_, own) = installed.run("lictor", &["version"]);
     assert!(own.starts_with(&format!("Lictor v{VERSION}")), "{own}");

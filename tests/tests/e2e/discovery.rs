@@ -1,4 +1,4 @@
-//! `retry_join = ["exec=COMMAND"]`.
+//! Tests discovery commands, which are configured as `retry_join = ["exec=COMMAND"]`.
 
 use std::fs;
 use std::path::Path;

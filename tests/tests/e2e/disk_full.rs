@@ -1,4 +1,4 @@
-//! A disk without room: writes fail with a reason, reads go on, and nothing acknowledged is lost.
+//! Tests a full disk: writes fail with a clear error, reads continue, and no acknowledged write is lost.
 
 use std::fs;
 use std::io::Write as _;
@@ -8,11 +8,11 @@ use std::process::Command;
 use lictor_tests::agent::Signal;
 use lictor_tests::{Agent, require, until};
 
-/// A small file system of its own, unmounted when dropped.
+/// A small temporary file system that is unmounted on drop.
 pub(super) struct SmallDisk(tempfile::TempDir);
 
 impl SmallDisk {
-    /// `None` if this user or machine may not mount anything.
+    /// Mounts the file system. Returns `None` and reports the test as skipped if mounting is not permitted.
     pub(super) fn mount() -> Option<Self> {
         let directory = tempfile::tempdir().unwrap();
         let mount =
@@ -29,7 +29,7 @@ impl SmallDisk {
         self.0.path()
     }
 
-    /// Takes all the room that is left.
+    /// Fills all remaining space.
     pub(super) fn fill(&self) {
         let mut filler = fs::File::create(self.path().join("filler")).unwrap();
         let chunk = [0; 64 << 10];
@@ -44,12 +44,12 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Should it fail, the system's own tools show what is left; there is nobody to tell here.
+        // Ignore errors, because `drop` cannot report them. The system's tools show any leftover mount.
         let _ = Command::new("umount").arg("--lazy").arg(self.path()).status();
     }
 }
 
-/// Writes until the disk is full; gives the number of acknowledged writes and the refusal.
+/// Writes until the disk is full. Returns the number of acknowledged writes and the error message.
 fn write_until_refused(agent: &Agent) -> (usize, String) {
     let value = vec![b'v'; 64 << 10];
     let mut http = agent.http();

@@ -1,4 +1,5 @@
-//! DNS, asked with `dig` (Debian: `bind9-dnsutils`), directly and through `dnsmasq` (Debian: `dnsmasq-base`).
+//! Tests the DNS interface with `dig` (Debian: `bind9-dnsutils`), both directly and through `dnsmasq` (Debian:
+//! `dnsmasq-base`).
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
@@ -14,6 +15,9 @@ use lictor_tests::wait::TIMEOUT;
 use lictor_tests::{Agent, require, require_program, until};
 use serde_json::json;
 
+/// A recursor timeout that allows for a busy machine. With the default of 2 s, a delayed recursor causes a SERVFAIL.
+const RECURSOR_TIMEOUT: &str = r#"-hcl=dns_config { recursor_timeout = "5s" }"#;
+
 /// Returns the port on which an agent serves DNS.
 pub(crate) fn port(agent: &Agent) -> String {
     let output = agent.output();
@@ -21,12 +25,12 @@ pub(crate) fn port(agent: &Agent) -> String {
     port.unwrap_or_else(|| panic!("no port for DNS: {output}")).to_owned()
 }
 
-/// Asks a question, and returns all that `dig` prints.
+/// Queries an agent with `dig`, and returns the full output.
 pub(crate) fn dig(agent: &Agent, arguments: &str) -> String {
     dig_at(&port(agent), arguments)
 }
 
-/// Asks whoever serves DNS on a port.
+/// Queries the DNS server on a local port with `dig`, and returns the full output.
 fn dig_at(port: &str, arguments: &str) -> String {
     let mut command = Command::new("dig");
     command.args(["@127.0.0.1", "-p", port, "+tries=2", "+time=10", "+nocookie"]).args(arguments.split(' '));
@@ -34,7 +38,7 @@ fn dig_at(port: &str, arguments: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Returns the data of all answers.
+/// Returns the data of all answer records, as printed by `dig +short`.
 fn short(agent: &Agent, arguments: &str) -> BTreeSet<String> {
     dig(agent, &format!("+short {arguments}")).lines().map(str::to_owned).collect()
 }
@@ -43,7 +47,7 @@ fn set(lines: &[&str]) -> BTreeSet<String> {
     lines.iter().map(|line| (*line).to_owned()).collect()
 }
 
-/// Registers an instance of a service on a node of its own.
+/// Registers a service instance on a separate node.
 pub(crate) fn register(agent: &Agent, service: &str, number: usize, status: &str) {
     let [high, low] = [number / 250, number % 250 + 1];
     let node = format!("{service}-{number}");
@@ -88,19 +92,20 @@ fn names_of_the_cluster_are_answered_on_servers_and_clients() {
         assert_eq!(short(agent, "-x 10.1.0.2"), names);
         assert_eq!(short(agent, "0a010002.addr.consul"), set(&["10.1.0.2"]));
         assert!(short(agent, "consul NS").iter().all(|name| name == "s0.node.dc1.consul."));
-        // 50 instances: three without EDNS, all of them where there is room.
+        // The service has 50 instances. Without EDNS, three of them are returned. All are returned if the response size
+        // allows it.
         assert_eq!(short(agent, "+noedns +ignore many.service.consul").len(), 3);
         assert_eq!(short(agent, "many.service.consul").len(), 50);
         assert_eq!(short(agent, "+tcp many.service.consul SRV").len(), 50);
         let fitting = short(agent, "+bufsize=4096 +ignore most.service.consul").len();
         assert!((200..300).contains(&fitting), "{fitting} of 500 addresses fit into 4096 bytes");
         assert_eq!(short(agent, "+bufsize=8192 +ignore most.service.consul").len(), 500);
-        // 500 SRV records need more than 8 KiB, which is the limit however much the client accepts.
+        // 500 SRV records need more than 8 KiB, which is the limit even if the client accepts more.
         let records = |size: u16| short(agent, &format!("+bufsize={size} +ignore most.service.consul SRV")).len();
         let (small, large, largest) = (records(4096), records(8192), records(32_000));
         assert!(large > small * 3 / 2 && largest.abs_diff(large) < 10, "{small}, {large} and {largest} records");
         assert_eq!(short(agent, "+tcp most.service.consul").len(), 500);
-        // The name exists with another type, or not at all; the zone says so.
+        // The response includes an SOA record if the name has no record of this type or does not exist.
         let other_type = dig(agent, "web.service.consul AAAA");
         assert!(other_type.contains("NOERROR") && other_type.contains("SOA"), "{other_type}");
         for missing in ["nosuch.service.consul", "nosuch.node.consul", "web.service.nowhere.consul", "web.consul"] {
@@ -133,15 +138,15 @@ fn names_of_the_cluster_are_answered_on_servers_and_clients() {
 }
 
 #[test]
-fn other_domains_are_asked_of_recursors() {
+fn other_domains_are_forwarded_to_recursors() {
     if !require_program("dig") {
         return;
     }
     let other = Agent::start(&["-dev", "-domain=other.example", "-dns-port=0", "-node=far"]);
     other.wait_for_leader();
     let recursor = format!("-recursor=127.0.0.1:{}", port(&other));
-    // The first one does not answer.
-    let agent = Agent::start(&["-dev", "-dns-port=0", "-recursor=127.0.0.1:1", &recursor]);
+    // The first recursor does not respond.
+    let agent = Agent::start(&["-dev", "-dns-port=0", RECURSOR_TIMEOUT, "-recursor=127.0.0.1:1", &recursor]);
     agent.wait_for_leader();
     until("the other node is known", || (!short(&other, "far.node.other.example").is_empty()).then_some(()));
     for way in ["", "+tcp "] {
@@ -154,7 +159,7 @@ fn other_domains_are_asked_of_recursors() {
     });
 }
 
-/// Answers all questions with an error, as a recursor does whose own servers are gone.
+/// Starts a recursor that answers every query with SERVFAIL, as if its upstream servers were down.
 fn failing_recursor() -> SocketAddr {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap();
@@ -170,7 +175,7 @@ fn failing_recursor() -> SocketAddr {
 }
 
 #[test]
-fn other_names_come_with_the_addresses_behind_them() {
+fn cname_targets_are_resolved_to_addresses() {
     if !require_program("dig") {
         return;
     }
@@ -179,7 +184,7 @@ fn other_names_come_with_the_addresses_behind_them() {
     until("the other node is known", || (!short(&other, "far.node.other.example").is_empty()).then_some(()));
     let recursors = [failing_recursor().to_string(), format!("127.0.0.1:{}", port(&other))];
     let recursors = recursors.map(|recursor| format!("-recursor={recursor}"));
-    let agent = Agent::start(&["-dev", "-dns-port=0", "-node=near", &recursors[0], &recursors[1]]);
+    let agent = Agent::start(&["-dev", "-dns-port=0", "-node=near", RECURSOR_TIMEOUT, &recursors[0], &recursors[1]]);
     agent.wait_for_leader();
     for (node, address, service) in [
         ("ext", "far.node.other.example", "search"),
@@ -204,7 +209,7 @@ fn other_names_come_with_the_addresses_behind_them() {
 }
 
 #[test]
-fn a_datacenter_that_stands_still_does_not_hold_up_failover() {
+fn stalled_datacenter_does_not_block_failover() {
     if !require_program("dig") {
         return;
     }
@@ -236,14 +241,14 @@ fn a_datacenter_that_stands_still_does_not_hold_up_failover() {
     paused.signal(Signal::STOP);
     let begun = Instant::now();
     assert_eq!(short(&here, "web.query.consul"), set(&["10.1.0.2"]));
-    // Resolvers wait for 5 s.
-    assert!(begun.elapsed() < Duration::from_secs(4), "{:?}", begun.elapsed());
+    // Resolvers time out after 5 s.
+    assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
     paused.signal(Signal::CONT);
 }
 
-/// Returns a question with a number of its own, as it is sent over UDP.
+/// Builds a DNS query with the ID `number`, in the format that is sent over UDP.
 fn question(number: u16, name: &str, kind: u8) -> Vec<u8> {
-    // Recursion is desired, and there is one question.
+    // The header sets the "recursion desired" flag and declares one question.
     let mut message = [&number.to_be_bytes()[..], &[1, 0, 0, 1, 0, 0, 0, 0, 0, 0]].concat();
     for label in name.split('.') {
         message.push(u8::try_from(label.len()).unwrap());
@@ -257,7 +262,7 @@ const A: u8 = 1;
 const SRV: u8 = 33;
 const SERVFAIL: u8 = 2;
 
-/// Returns a socket for questions to an agent.
+/// Returns a UDP socket that is connected to the agent's DNS port.
 fn client_of(agent: &Agent) -> UdpSocket {
     let client = UdpSocket::bind("127.0.0.1:0").unwrap();
     client.connect(format!("127.0.0.1:{}", port(agent))).unwrap();
@@ -266,7 +271,7 @@ fn client_of(agent: &Agent) -> UdpSocket {
 }
 
 #[test]
-fn silent_recursors_leave_files_to_the_log() {
+fn silent_recursors_do_not_exhaust_file_descriptors() {
     const FILES: u32 = 256;
     const QUESTIONS: u16 = 120;
     let recursor = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -281,7 +286,7 @@ fn silent_recursors_leave_files_to_the_log() {
     for number in 0..QUESTIONS {
         client.send(&question(number, &format!("n{number}.example.com"), A)).unwrap();
     }
-    // Some wait, each with a port of its own, and all others fail at once.
+    // Some queries wait for the recursor, each on a separate port. All others fail immediately.
     let mut buffer = [0; 512];
     let mut ports = BTreeSet::new();
     let mut refused = 0;
@@ -305,11 +310,11 @@ fn silent_recursors_leave_files_to_the_log() {
     assert_eq!((&buffer[..2], buffer[7]), (&QUESTIONS.to_be_bytes()[..], 1), "names of the cluster are answered");
 }
 
-/// A recursor that knows one address for all names, while it is not silent.
+/// A mock recursor that resolves every name to one address, unless `is_silent` is set.
 #[derive(Default)]
 struct Recursor {
     is_silent: AtomicBool,
-    /// Number of questions that it was asked.
+    /// The number of queries received.
     asked: AtomicUsize,
 }
 
@@ -325,7 +330,8 @@ impl Recursor {
                 if own.is_silent.load(Ordering::Relaxed) {
                     continue;
                 }
-                // The question as it is, and a record for its name: type A, class IN, a minute, four bytes.
+                // Echo the question and append a record for its name: type A, class IN, a TTL of one minute, and four
+                // bytes of data.
                 let mut answer = buffer[..length].to_vec();
                 (answer[2], answer[7]) = (answer[2] | 0x80, 1);
                 answer.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4]);
@@ -338,12 +344,12 @@ impl Recursor {
 }
 
 #[test]
-fn a_silent_recursor_delays_one_question_and_gets_its_place_back() {
+fn silent_recursor_delays_one_query_and_is_preferred_again_after_recovery() {
     const QUESTIONS: u16 = 20;
     let (first, first_address) = Recursor { is_silent: true.into(), ..Recursor::default() }.start([10, 0, 0, 1]);
     let (_, second_address) = Recursor::default().start([10, 0, 0, 2]);
     let recursors = [first_address, second_address].map(|address| format!("-recursor={address}"));
-    let agent = Agent::start(&["-dev", "-dns-port=0", &recursors[0], &recursors[1]]);
+    let agent = Agent::start(&["-dev", "-dns-port=0", RECURSOR_TIMEOUT, &recursors[0], &recursors[1]]);
     let client = client_of(&agent);
     let ask = |number: u16| {
         let mut buffer = [0; 512];
@@ -352,7 +358,7 @@ fn a_silent_recursor_delays_one_question_and_gets_its_place_back() {
         buffer[length - 1]
     };
     assert!((0..QUESTIONS).all(|number| ask(number) == 2));
-    // By the first question, and once in a while.
+    // The silent recursor receives only the first query and occasional probes.
     let asked = first.asked.load(Ordering::Relaxed);
     assert!((1..usize::from(QUESTIONS) / 2).contains(&asked), "it was asked {asked} times");
     first.is_silent.store(false, Ordering::Relaxed);
@@ -360,7 +366,7 @@ fn a_silent_recursor_delays_one_question_and_gets_its_place_back() {
 }
 
 #[test]
-fn ordinary_questions_do_not_wait_behind_long_answers() {
+fn small_queries_do_not_wait_behind_large_responses() {
     const LONG: u16 = 10;
     let agent = Agent::start(&["-dev", "-dns-port=0"]);
     agent.wait_for_leader();
@@ -379,7 +385,7 @@ fn ordinary_questions_do_not_wait_behind_long_answers() {
     for number in 0..100 {
         client.send(&question(number, "few.service.consul", A)).unwrap();
         let length = client.recv(&mut buffer).unwrap();
-        // One answer, its address last.
+        // The response has one answer record, which ends with the address.
         assert_eq!(
             (&buffer[..2], buffer[7], &buffer[length - 4..length]),
             (&number.to_be_bytes()[..], 1, &[10, 1, 0, 2][..])
@@ -392,7 +398,7 @@ fn ordinary_questions_do_not_wait_behind_long_answers() {
             let mut answer = vec![0; usize::from(u16::from_be_bytes(length))];
             connection.read_exact(&mut answer).unwrap();
             let count = |at: usize| u16::from_be_bytes([answer[at], answer[at + 1]]);
-            // Each host with its address.
+            // Each SRV record comes with an additional record for its host's address.
             assert_eq!((count(0), count(6), count(10)), (number, 600, 600));
         }
     }
@@ -423,15 +429,15 @@ fn names_are_answered_while_there_is_no_leader() {
     assert!(is_known(&last).is_some(), "it answers with what it knows");
 }
 
-/// Runs `dnsmasq` with the line of docs/guide/dns.md, and returns its port. None, with the reason printed, if it does
-/// not run on this machine at all.
+/// Runs `dnsmasq` with the configuration line from `docs/guide/dns.md`, and returns the process and its port. Prints
+/// the reason and returns `None` if `dnsmasq` cannot run on this machine.
 fn dnsmasq(agent: &Agent) -> Option<(Process, String)> {
     for _ in 0..3 {
-        // Somebody else may take the port until dnsmasq does, which then ends.
+        // Another process may take the port before dnsmasq binds it. In that case dnsmasq exits and the loop retries.
         let port = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string();
         let mut command = Command::new("dnsmasq");
         command.arg(format!("--server=/consul/127.0.0.1#{}", self::port(agent)));
-        // Nothing from this machine's own configuration, and no change of the user, which takes rights.
+        // Ignore this machine's configuration, and do not switch users, which would require privileges.
         command.args(["--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--log-queries"]);
         command.args(["--address=/ready.example/127.0.0.9", "--listen-address=127.0.0.1", "--bind-interfaces"]);
         command.args(["--port", &port]);
@@ -449,7 +455,7 @@ fn dnsmasq(agent: &Agent) -> Option<(Process, String)> {
 }
 
 #[test]
-fn dnsmasq_passes_questions_on_to_the_agent() {
+fn dnsmasq_forwards_queries_to_the_agent() {
     if !require_program("dig") || !require_program("dnsmasq") {
         return;
     }

@@ -1,4 +1,4 @@
-//! What was acknowledged is kept, however the process ends.
+//! Tests that acknowledged writes survive, however the process exits.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,32 +7,33 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use lictor_tests::agent::Signal;
+use lictor_tests::agent::{Signal, server_options};
+use lictor_tests::cluster::own_address;
 use lictor_tests::{Agent, Http, until};
 
 const KILLS: u64 = 50;
 const WRITERS: usize = 4;
-/// Each writer goes round this many keys.
+/// The number of keys that each writer cycles through.
 const KEYS: u64 = 16;
 
-/// What one writer knows: of each key the last number that was sent and the last that was acknowledged.
-/// What was sent later may have been written before the process died, or not.
+/// A writer's progress. For each key, this holds the last number sent and the last number acknowledged. An
+/// unacknowledged number may or may not have been written before the process died.
 #[derive(Default)]
-struct Knowledge {
+struct WriterHistory {
     sent: BTreeMap<u64, u64>,
     acknowledged: BTreeMap<u64, u64>,
 }
 
-/// What writers and test share.
+/// The state shared by the writers and the test.
 struct Load {
     address: Mutex<Option<SocketAddr>>,
     acknowledged: AtomicU64,
     stop: AtomicBool,
-    writers: Vec<Mutex<Knowledge>>,
+    writers: Vec<Mutex<WriterHistory>>,
 }
 
 impl Load {
-    /// Writes growing numbers until told to stop, each key one at a time.
+    /// Writes increasing numbers until stopped, one request at a time.
     fn write(&self, writer: usize) {
         let mut http: Option<(SocketAddr, Http)> = None;
         let mut number = 0;
@@ -61,7 +62,7 @@ impl Load {
         }
     }
 
-    /// Every acknowledged number is there, or one that was sent after it.
+    /// Asserts that each key holds its last acknowledged number, or a number that was sent later.
     fn check(&self, agent: &Agent) {
         for (writer, knowledge) in self.writers.iter().enumerate() {
             let knowledge = knowledge.lock().unwrap();
@@ -94,11 +95,15 @@ fn nothing_acknowledged_is_lost_when_the_process_is_killed_fifty_times_under_loa
             thread::spawn(move || load.write(writer))
         })
         .collect();
+    // The writers keep connecting to a killed agent's port. On 127.0.0.1, another test's agent could take that port and
+    // acknowledge their writes.
+    let mut options = server_options(directory.path());
+    options.push(own_address().replace("-bind=", "-client="));
     for kill in 0..KILLS {
-        let agent = Agent::on(directory.path());
+        let agent = Agent::start(&options);
         agent.wait_for_leader();
         load.check(&agent);
-        // From a few writes to a few hundred, so that the end comes in all kinds of moments.
+        // Vary the number of writes from a few to a few hundred, so that the kill hits many different moments.
         let enough = load.acknowledged.load(Ordering::Relaxed) + 5 + kill * kill % 293;
         *load.address.lock().unwrap() = Some(agent.address());
         until("writes are acknowledged", || (load.acknowledged.load(Ordering::Relaxed) >= enough).then_some(()));
@@ -117,7 +122,7 @@ fn nothing_acknowledged_is_lost_when_the_process_is_killed_fifty_times_under_loa
 }
 
 #[test]
-fn an_orderly_end_keeps_all_and_is_quick_even_with_blocked_readers() {
+fn graceful_shutdown_keeps_data_and_does_not_wait_for_blocking_queries() {
     let directory = tempfile::tempdir().unwrap();
     let agent = Agent::on(directory.path());
     agent.wait_for_leader();

@@ -1,4 +1,5 @@
-//! The entrypoint of the container image, run without a container. `.ci/packages` runs it inside the image.
+//! Tests of the container image's entrypoint script, run outside a container. `.ci/packages` runs the script inside the
+//! image.
 
 use std::fs;
 
@@ -11,7 +12,7 @@ fn start(installed: &Installed, variables: &[(&str, &str)], arguments: &[&str]) 
     fs::create_dir_all(installed.path("config dir")).unwrap();
     let mut command = installed.command(ENTRYPOINT, arguments);
     command.env("CONSUL_DATA_DIR", "data dir").env("CONSUL_CONFIG_DIR", "config dir");
-    // The tests may run as root, and another user may not be allowed to read the binary.
+    // Keep the current user: the tests may run as root, and another user may not be allowed to read the binary.
     command.env("CONSUL_DISABLE_PERM_MGMT", "").envs(variables.iter().copied());
     Process::run(command)
 }
@@ -22,7 +23,7 @@ fn agent_gets_the_directories_the_local_configuration_and_signals() {
     let config = r#"{"datacenter": "boxed", "server": true, "bootstrap": true, "node_meta": {"note": "a\\b $HOME"}}"#;
     let variables = [("CONSUL_LOCAL_CONFIG", config), ("CONSUL_BIND", "-bind=127.0.0.1")];
     let mut agent = start(&installed, &variables, &["agent", "-ports=auto", "-ready-file=ready"]);
-    // The file has the ID of the entrypoint's process, so no shell remains in between.
+    // The ready file contains the entrypoint's process ID, which shows that the agent has replaced the shell.
     let own = ask(&ready_file(&agent, &installed.path("ready")), "GET", "/v1/agent/self", b"").json();
     assert_eq!([&own["Config"]["Datacenter"], &own["Meta"]["note"]], ["boxed", r"a\b $HOME"]);
     assert!(installed.path("data dir/node-id").exists());
@@ -47,7 +48,7 @@ fn subcommands_and_options_go_to_the_binary_and_other_programs_run_unchanged() {
 }
 
 #[test]
-fn bad_variables_stop_the_agent_with_the_cause() {
+fn invalid_variables_stop_the_agent_with_an_explanation() {
     let installed = Installed::create();
     for (variables, expected) in [
         (&[("CONSUL_BIND_INTERFACE", "nosuch0")][..], "nosuch0"),

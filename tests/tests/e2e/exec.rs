@@ -1,9 +1,8 @@
-//! Commands run on many nodes: five agents as processes, asked from the command line and by HTTP.
+//! Tests of remote execution on five agent processes, through the command line and the HTTP API.
 
 mod named;
 mod rollouts;
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
@@ -11,14 +10,14 @@ use std::process::{Command, Output, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use lictor_tests::agent::{Process, Signal};
-use lictor_tests::cluster::{client, joining, server_of, wait_for_members};
+use lictor_tests::cluster::{check_state, client, joining, server_of, wait_for_members};
 use lictor_tests::{Agent, binary, until};
 use serde_json::Value;
 
 const NAMES: [&str; 5] = ["s0", "s1", "s2", "c0", "c1"];
 
-/// Three servers and two clients that take part.
-fn five(directory: &Path) -> Vec<Agent> {
+/// Starts three servers and two client agents with remote execution enabled.
+fn start_five_agents(directory: &Path) -> Vec<Agent> {
     let file = directory.join("exec.json");
     fs::write(&file, r#"{"disable_remote_exec": false}"#).unwrap();
     let with_exec = |mut options: Vec<String>| {
@@ -34,13 +33,16 @@ fn five(directory: &Path) -> Vec<Agent> {
         wait_for_members(agent, &NAMES);
         agent.wait_for_leader();
     }
-    // Sessions need the node that they live on.
-    until("all nodes are in the catalog", || {
-        let nodes = agents[3].get("/v1/catalog/nodes").json();
-        let names: BTreeSet<&str> = nodes.as_array()?.iter().filter_map(|node| node["Node"].as_str()).collect();
-        (names == BTreeSet::from(NAMES)).then_some(())
-    });
+    for name in NAMES {
+        wait_for_check(&agents[3], name, "serfHealth", "passing");
+    }
     agents
+}
+
+/// Waits until a node's check has `status` in the catalog. A job's session requires a passing `serfHealth` check, which
+/// the leader may add after the node has registered itself.
+fn wait_for_check(agent: &Agent, node: &str, check: &str, status: &str) {
+    until(&format!("{check} of {node} is {status}"), || (check_state(agent, node, check)? == status).then_some(()));
 }
 
 fn command(agent: &Agent, args: &[&str]) -> Command {
@@ -61,13 +63,13 @@ fn err(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// Runs a job with `-format=json`, and returns its document.
+/// Runs a job with `-format=json`, and returns the parsed output.
 fn document(agent: &Agent, args: &[&str]) -> Value {
     let output = exec(agent, &[&["-format=json", "-wait=20s"], args].concat());
     serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"))
 }
 
-fn nothing_is_left(agent: &Agent) {
+fn wait_for_cleanup(agent: &Agent) {
     until("nothing is left in the store", || (agent.get("/v1/kv/_rexec?keys").status == 404).then_some(()));
     until("no session is left", || (agent.get("/v1/session/list").text() == "[]").then_some(()));
 }
@@ -75,21 +77,21 @@ fn nothing_is_left(agent: &Agent) {
 #[test]
 fn commands_run_on_all_nodes_of_a_cluster() {
     let directory = tempfile::tempdir().unwrap();
-    let agents = five(directory.path());
-    all_answer_and_nobody_is_waited_for(&agents[3]);
-    an_interruption_tidies_up(&agents[4]);
-    one_after_another_stops_at_the_first_failure(&agents[0]);
-    programs_get_json(&agents[1]);
-    it_goes_by_http(&agents[4]);
-    a_client_that_goes_away_breaks_it_off(&agents[0]);
-    a_flood_goes_past_the_log(&agents);
-    who_does_not_read_can_break_it_off(&agents[2]);
-    who_closes_the_pipe_breaks_it_off(&agents[3]);
-    who_does_not_hear_the_end_need_not_wait_for_it(&agents[4]);
-    who_does_not_answer_is_named(&agents[0], &agents[4]);
+    let agents = start_five_agents(directory.path());
+    returns_as_soon_as_all_nodes_finish(&agents[3]);
+    interrupt_cleans_up(&agents[4]);
+    serial_rollout_stops_at_the_first_failure(&agents[0]);
+    json_output_has_all_lines(&agents[1]);
+    job_runs_over_http(&agents[4]);
+    client_disconnect_interrupts_the_job(&agents[0]);
+    large_output_bypasses_the_raft_log(&agents);
+    interrupt_works_while_stdout_is_blocked(&agents[2]);
+    closed_stdout_interrupts_the_job(&agents[3]);
+    interrupt_works_while_the_last_line_is_blocked(&agents[4]);
+    silent_node_is_reported(&agents[0], &agents[4]);
 }
 
-fn all_answer_and_nobody_is_waited_for(agent: &Agent) {
+fn returns_as_soon_as_all_nodes_finish(agent: &Agent) {
     let output = exec(agent, &["-wait=20s", "uptime > /dev/null; date +at=%s.%N"]);
     let returned = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     let text = out(&output);
@@ -104,10 +106,10 @@ fn all_answer_and_nobody_is_waited_for(agent: &Agent) {
     let after = returned.as_secs_f64() - last;
     println!("exec returned {after:.3} s after the last command had ended");
     assert!(after < 5.0, "it waited for silence: {after} s");
-    nothing_is_left(agent);
+    wait_for_cleanup(agent);
 }
 
-fn an_interruption_tidies_up(agent: &Agent) {
+fn interrupt_cleans_up(agent: &Agent) {
     let mut running = Process::run(command(agent, &["exec", "-wait=20s", "sleep 300"]));
     until("all are at work", || {
         let keys = agent.get("/v1/kv/_rexec?keys");
@@ -115,23 +117,23 @@ fn an_interruption_tidies_up(agent: &Agent) {
     });
     running.signal(Signal::INT);
     assert_eq!(running.wait().code(), Some(1));
-    nothing_is_left(agent);
+    wait_for_cleanup(agent);
 }
 
-fn one_after_another_stops_at_the_first_failure(agent: &Agent) {
-    let output = exec(agent, &["-max-parallel=1", "-json", "exit 3"]);
+fn serial_rollout_stops_at_the_first_failure(agent: &Agent) {
+    let output = exec(agent, &["-wait=20s", "-max-parallel=1", "-json", "exit 3"]);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     let events: Vec<Value> = out(&output).lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let finished = events.iter().find(|event| event["Event"] == "finished").unwrap();
     assert_eq!(finished["NotStarted"].as_array().unwrap().len(), 4, "{events:?}");
     assert_eq!((&finished["Completed"], &finished["Failed"]), (&1.into(), &1.into()), "{events:?}");
-    let output = exec(agent, &["-canary=20%", "-max-parallel=3", "true"]);
+    let output = exec(agent, &["-wait=20s", "-canary=20%", "-max-parallel=3", "true"]);
     assert!(output.status.success() && out(&output).contains("5 / 5 node(s)"), "{output:?}");
-    nothing_is_left(agent);
+    wait_for_cleanup(agent);
 }
 
-fn programs_get_json(agent: &Agent) {
-    let output = exec(agent, &["-json", "-node=^c", "printf 'one\\ntwo'"]);
+fn json_output_has_all_lines(agent: &Agent) {
+    let output = exec(agent, &["-wait=20s", "-json", "-node=^c", "printf 'one\\ntwo'"]);
     assert!(output.status.success(), "{output:?}");
     let events: Vec<Value> = out(&output).lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let of = |node: &str| {
@@ -146,7 +148,7 @@ fn programs_get_json(agent: &Agent) {
     assert_eq!(events[0]["Nodes"], serde_json::json!(["c0", "c1"]));
 }
 
-fn it_goes_by_http(agent: &Agent) {
+fn job_runs_over_http(agent: &Agent) {
     let order = br#"{"Command": "echo by http", "Node": "^s", "Wait": "20s"}"#;
     let answer = agent.ask("PUT", "/v1/exec", order);
     assert_eq!((answer.status, answer.header("content-type")), (200, Some("application/x-ndjson")));
@@ -159,10 +161,10 @@ fn it_goes_by_http(agent: &Agent) {
     assert_eq!(ended[0]["Summary"]["Completed"], 3);
     let refused = agent.ask("PUT", "/v1/exec", br#"{"Command": ""}"#);
     assert_eq!((refused.status, refused.text()), (400, "Must specify a command to execute"));
-    nothing_is_left(agent);
+    wait_for_cleanup(agent);
 }
 
-fn a_client_that_goes_away_breaks_it_off(agent: &Agent) {
+fn client_disconnect_interrupts_the_job(agent: &Agent) {
     let mut http = agent.http();
     http.send("PUT", "/v1/exec", br#"{"Command": "sleep 300", "Wait": "20s"}"#).unwrap();
     until("somebody is at work", || {
@@ -170,19 +172,20 @@ fn a_client_that_goes_away_breaks_it_off(agent: &Agent) {
         (keys.status == 200 && keys.text().contains("/ack\"")).then_some(())
     });
     drop(http);
-    nothing_is_left(agent);
-    // It is listed a moment after the last of its keys has gone.
+    wait_for_cleanup(agent);
+    // The job is listed shortly after its last key is deleted.
     until("it is listed", || (agent.get("/v1/exec").json()[0]["Outcome"] == "interrupted").then_some(()));
 }
 
-/// How far the log is.
+/// Returns the index of the agent's last raft log entry.
 fn log_index(agent: &Agent) -> u64 {
     let shown = agent.get("/v1/agent/self").json();
     shown["Stats"]["raft"]["last_log_index"].as_str().unwrap().parse().unwrap()
 }
 
-/// A client agent collects what two servers and another client agent write: of that, only the first 64 KiB of each are in the log.
-fn a_flood_goes_past_the_log(agents: &[Agent]) {
+/// A client agent collects large outputs from two servers and another client agent. Only the first 64 KiB of each
+/// output go through the raft log.
+fn large_output_bypasses_the_raft_log(agents: &[Agent]) {
     const LINES: usize = 200_000;
     let before = log_index(&agents[0]);
     let flood = format!("yes 0123456789abcde | head -n {LINES}");
@@ -195,15 +198,15 @@ fn a_flood_goes_past_the_log(agents: &[Agent]) {
         assert_eq!(text.lines().filter(|shown| *shown == line).count(), LINES, "{name}");
         assert!(text.contains(&format!("==> {name}: finished with exit code 0")), "{name}");
     }
-    // By way of the store it would take 2,344 pieces.
+    // Sending all output through the store would take 2,344 chunks.
     let took = after - before;
     println!("{took} entries of the log");
     assert!((48..400).contains(&took), "it took {took} entries of the log");
-    nothing_is_left(&agents[0]);
+    wait_for_cleanup(&agents[0]);
 }
 
-/// A pipe that nobody reads holds up neither Ctrl-C nor the job's session.
-fn who_does_not_read_can_break_it_off(agent: &Agent) {
+/// A pipe that is never read must not block Ctrl-C or the cleanup of the job's session.
+fn interrupt_works_while_stdout_is_blocked(agent: &Agent) {
     let mut command = command(agent, &["exec", "-wait=20s", "-node=^s0$", "yes"]);
     let mut running = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     until("the command floods", || {
@@ -214,11 +217,11 @@ fn who_does_not_read_can_break_it_off(agent: &Agent) {
     assert!(Command::new("kill").args(["-INT", &id]).status().unwrap().success());
     let ended = until("it ends", || running.try_wait().unwrap());
     assert_eq!(ended.code(), Some(1));
-    nothing_is_left(agent);
+    wait_for_cleanup(agent);
 }
 
-/// As in `lictor exec ... | head -1`, where nothing else would ever end it.
-fn who_closes_the_pipe_breaks_it_off(agent: &Agent) {
+/// Closing the pipe ends an otherwise endless job, as in `lictor exec ... | head -1`.
+fn closed_stdout_interrupts_the_job(agent: &Agent) {
     let mut command = command(agent, &["exec", "-wait=20s", "-node=^s0$", "while echo again; do sleep 0.1; done"]);
     let mut running = command.stdout(Stdio::piped()).spawn().unwrap();
     let mut line = String::new();
@@ -226,22 +229,25 @@ fn who_closes_the_pipe_breaks_it_off(agent: &Agent) {
     assert_eq!(line, "    s0: again\n");
     let ended = until("it ends", || running.try_wait().unwrap());
     assert_eq!(ended.code(), Some(1));
-    nothing_is_left(agent);
+    wait_for_cleanup(agent);
 }
 
-/// All is over but for the last line, for which the pipe has no room: one interruption is enough.
-fn who_does_not_hear_the_end_need_not_wait_for_it(agent: &Agent) {
-    /// Pipes have sixteen pages.
+/// The job has finished, but its last line of output does not fit in the pipe. A single interrupt must end the process.
+fn interrupt_works_while_the_last_line_is_blocked(agent: &Agent) {
+    /// The page size. A pipe's buffer holds sixteen pages.
     const PAGE: usize = 4096;
     let ended = "==> s0: finished with exit code 0\n".len();
     let text = PAGE - "    s0: \n".len() - ended - "1 / 1".len();
     let (_reader, mut writer) = std::io::pipe().unwrap();
     writer.write_all(&[b'x'; 15 * PAGE]).unwrap();
-    let print = format!("head -c {text} /dev/zero | tr '\\0' x");
+    // The job's session is short-lived, so polling could miss it. The marker file stays.
+    let directory = tempfile::tempdir().unwrap();
+    let marker = directory.path().join("marker");
+    let print = format!("touch {}; head -c {text} /dev/zero | tr '\\0' x", marker.display());
     let mut command = command(agent, &["exec", "-wait=20s", "-node=^s0$", &print]);
     let mut running = command.stdout(writer).spawn().unwrap();
-    until("the job has begun", || (agent.get("/v1/session/list").text() != "[]").then_some(()));
-    nothing_is_left(agent);
+    until("the job has begun", || marker.exists().then_some(()));
+    wait_for_cleanup(agent);
     assert_eq!(running.try_wait().unwrap(), None, "its last line has room");
     let id = running.id().to_string();
     assert!(Command::new("kill").args(["-INT", &id]).status().unwrap().success());
@@ -249,8 +255,8 @@ fn who_does_not_hear_the_end_need_not_wait_for_it(agent: &Agent) {
     assert_eq!(ended.code(), Some(0), "the job had succeeded");
 }
 
-/// The others do not know for some seconds that the agent hangs.
-fn who_does_not_answer_is_named(agent: &Agent, hanging: &Agent) {
+/// A hung agent is reported as silent. The other agents need several seconds to detect the hang.
+fn silent_node_is_reported(agent: &Agent, hanging: &Agent) {
     hanging.signal(Signal::STOP);
     let json = command(agent, &["exec", "-json", "-wait=5s", "true"]).stdout(Stdio::piped()).spawn().unwrap();
     let mut http = agent.http();
@@ -277,7 +283,7 @@ fn who_does_not_answer_is_named(agent: &Agent, hanging: &Agent) {
 }
 
 #[test]
-fn what_is_collected_is_asked_for_by_http() {
+fn collected_output_is_served_over_http() {
     let directory = tempfile::tempdir().unwrap();
     let agent = Agent::on(directory.path());
     assert_eq!(agent.get("/v1/agent/self").json()["Stats"]["exec"]["collects"], "true");
@@ -295,11 +301,10 @@ fn what_is_collected_is_asked_for_by_http() {
 }
 
 #[test]
-fn an_agent_may_keep_out_of_it() {
+fn agent_can_disable_remote_exec() {
     let directory = tempfile::tempdir().unwrap();
     let agent = Agent::on(directory.path());
-    agent.wait_for_leader();
-    until("the node is in the catalog", || (agent.get("/v1/catalog/nodes").text() != "[]").then_some(()));
+    agent.wait_for_catalog("");
     let refused = agent.ask("PUT", "/v1/exec", br#"{"Command": "uptime"}"#);
     assert_eq!(refused.status, 403);
     assert!(refused.text().contains("disable_remote_exec"), "{refused:?}");
@@ -316,5 +321,5 @@ fn an_agent_may_keep_out_of_it() {
     let output = exec(&agent, &["-group", "-wait=200ms", "uptime"]);
     assert!(err(&output).starts_with("0 succeeded, 0 failed, 1 skipped\n"), "{output:?}");
     assert!(err(&output).contains("Set disable_remote_exec = false"), "{output:?}");
-    nothing_is_left(&agent);
+    wait_for_cleanup(&agent);
 }

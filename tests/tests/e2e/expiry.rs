@@ -1,4 +1,4 @@
-//! Keys with a TTL, through the HTTP API and the commands.
+//! Tests of keys with a TTL, through the HTTP API and the CLI.
 
 use std::time::{Duration, Instant};
 
@@ -34,12 +34,13 @@ fn a_key_expires_and_wakes_its_watchers_unless_it_is_written_again() {
     assert_eq!(agent.ask("PUT", "/v1/txn", br#"[{"KV": {"Verb": "set", "Key": "txn"}}]"#).status, 200);
 
     let sent = Instant::now();
-    let written = agent.ask("PUT", "/v1/kv/short?ttl=1s", b"x");
+    // The key must outlive the next two requests, even on a busy machine.
+    let written = agent.ask("PUT", "/v1/kv/short?ttl=5s", b"x");
     assert_eq!((written.text(), written.header("X-Lictor-Applied")), ("true", Some("ttl")));
     assert_eq!(agent.ask("PUT", "/v1/kv/short?ttl=1h&cas=0", b"y").text(), "false");
-    let index = agent.get("/v1/kv/renewed").index() + 2;
+    let index = agent.get("/v1/kv/short").index();
     assert_eq!(agent.get(&format!("/v1/kv/short?index={index}&wait=30s")).status, 404);
-    assert!(sent.elapsed() >= Duration::from_secs(1));
+    assert!(sent.elapsed() >= Duration::from_secs(5));
 
     assert_eq!(agent.get("/v1/kv/?keys").json(), json!(["plain", "renewed", "txn"]));
     assert_eq!([ttl_of(&agent, "plain"), ttl_of(&agent, "renewed")], [Value::Null, json!("1h0m0s")]);

@@ -1,4 +1,4 @@
-//! `lictor agent -ports=auto -ready-file=FILE`.
+//! Tests of `lictor agent -ports=auto -ready-file=FILE`, which starts an agent as a test fixture.
 
 use std::fs;
 use std::net::TcpListener;
@@ -38,7 +38,7 @@ fn agents_run_side_by_side_and_serve_sessions_as_soon_as_their_files_exist() {
 }
 
 #[test]
-fn second_agent_leaves_the_file_of_a_running_agent_alone() {
+fn second_agent_does_not_overwrite_a_running_agents_ready_file() {
     let installed = Installed::create();
     let (first, before) = ready(&installed, "ready", &["-dev"]);
     let mut second = start(&installed, "ready", &["-dev"]);
@@ -49,7 +49,7 @@ fn second_agent_leaves_the_file_of_a_running_agent_alone() {
 }
 
 #[test]
-fn file_waits_for_a_leader() {
+fn ready_file_is_written_only_once_there_is_a_leader() {
     let installed = Installed::create();
     let server = |name: &str, more: &[&str]| {
         let common = ["-server", "-bootstrap-expect=2", "-hcl=performance { raft_multiplier = 1 }"];
@@ -65,7 +65,7 @@ fn file_waits_for_a_leader() {
 }
 
 #[test]
-fn killed_server_returns_with_its_data_and_replaces_the_stale_file() {
+fn killed_server_restarts_with_its_data_and_replaces_the_stale_ready_file() {
     let installed = Installed::create();
     let options = ["-server", "-bootstrap", "-data-dir=data"];
     let (agent, before) = ready(&installed, "ready", &options);
@@ -77,7 +77,7 @@ fn killed_server_returns_with_its_data_and_replaces_the_stale_file() {
 }
 
 #[test]
-fn bad_options_stop_the_agent_and_lose_nothing() {
+fn invalid_options_stop_the_agent_without_overwriting_files() {
     let installed = Installed::create();
     fs::write(installed.path("notes"), "important").unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -1,4 +1,4 @@
-//! `lictor dev`.
+//! Tests of `lictor dev`, which starts a temporary local cluster.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -23,7 +23,8 @@ fn is_removed(installed: &Installed, cluster: &Value) -> bool {
     !has_servers && directories(installed) == 0 && !installed.path("ready").exists()
 }
 
-/// Starts one server and a script that prints a process ID. Returns that ID too.
+/// Runs `lictor dev` with one server and a script that prints a process ID. Returns the process, the contents of its
+/// ready file, and the printed ID.
 fn with_script(installed: &Installed, script: &str) -> (Process, Value, Value) {
     let dev = installed.start("lictor", &["dev", "-servers=1", "-ready-file=ready", "--", "sh", "-c", script]);
     let cluster = ready_file(&dev, &installed.path("ready"));
@@ -44,7 +45,7 @@ fn command_uses_the_cluster_and_decides_the_exit_status() {
 }
 
 #[test]
-fn cluster_without_a_command_survives_a_server_and_ends_on_a_signal() {
+fn cluster_without_a_command_survives_a_server_crash_and_stops_on_a_signal() {
     let installed = Installed::create();
     let mut dev = installed.start("lictor", &["dev", "-ready-file=ready", r#"-hcl=datacenter = "test""#]);
     let cluster = ready_file(&dev, &installed.path("ready"));
@@ -79,7 +80,7 @@ fn sigkill_leaves_no_process_and_no_file() {
 }
 
 #[test]
-fn failures_have_a_cause_and_a_status_of_their_own() {
+fn failures_have_distinct_messages_and_exit_statuses() {
     let installed = Installed::create();
     for (name, script) in [("crlf", "#!/bin/sh\r\ntrue\r\n"), ("bin/orphan", "#!/no/such/shell\n")] {
         fs::write(installed.path(name), script).unwrap();

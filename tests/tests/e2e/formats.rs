@@ -1,6 +1,10 @@
-//! What earlier releases stored opens whole. `data/` has a small data directory of each format, by the commit that wrote it: a server that was
-//! killed, and an archive of its state. `unreadable-rules` is that of a server of 89cece7 that has written a token with 31,360 keys before a
-//! block, and ended by it at each start. `ignored-rules` has tokens of that commit with rules for a namespace and for tokens.
+//! Tests that data written by earlier releases still loads completely. `data/` has a small archive for each format,
+//! named after the commit that wrote the data. Each archive holds the data directory of a killed server and a snapshot
+//! of that server's state.
+//!
+//! Two archives come from commit 89cece7. In `unreadable-rules`, a token's rules contain 31,360 keys followed by a
+//! block. These rules crashed that commit's server on every start. In `ignored-rules`, tokens have rules for a
+//! namespace and for ACL management.
 
 use std::fs::File;
 use std::path::Path;
@@ -38,7 +42,7 @@ fn assert_keys(agent: &Agent) {
 }
 
 #[test]
-fn data_of_90db091_opens_whole_and_goes_on() {
+fn data_of_90db091_loads_completely_and_accepts_writes() {
     let directory = tempfile::tempdir().unwrap();
     unpack("90db091", directory.path());
     for start_number in 0..2 {
@@ -54,7 +58,7 @@ fn data_of_90db091_opens_whole_and_goes_on() {
 }
 
 #[test]
-fn token_that_ended_its_server_is_useless_and_named_once() {
+fn token_with_unparsable_rules_grants_nothing_and_is_logged_once() {
     let directory = tempfile::tempdir().unwrap();
     unpack("unreadable-rules", directory.path());
     let access = json!({ "acl_datacenter": "dc1", "acl_master_token": "root" });
@@ -81,7 +85,7 @@ fn token_that_ended_its_server_is_useless_and_named_once() {
 }
 
 #[test]
-fn stored_rules_with_unknown_words_keep_their_meaning_and_are_named_once() {
+fn stored_rules_with_unknown_keywords_keep_their_meaning_and_are_logged_once() {
     let directory = tempfile::tempdir().unwrap();
     unpack("ignored-rules", directory.path());
     let access = json!({ "acl_datacenter": "dc1", "acl_master_token": "root", "acl_default_policy": "allow" });

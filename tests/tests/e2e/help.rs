@@ -1,4 +1,4 @@
-//! The help of the commands, compared with that of Consul 1.10.
+//! Tests of the CLI's help text, including a comparison with Consul 1.10.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,7 +15,8 @@ fn run(args: &[&str]) -> (i32, String, String) {
     (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
 }
 
-/// Returns the answers of a case in the conformance kit, which is beside the checkout unless `LICTOR_TEST_KIT` names it.
+/// Returns the responses that the conformance kit has recorded for a test case. `LICTOR_TEST_KIT` gives the path of the
+/// kit. By default, the kit is in a directory next to the checkout.
 fn recorded(case: &str) -> Option<Vec<Value>> {
     let beside = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/kit");
     let file = env::var_os("LICTOR_TEST_KIT").map_or_else(beside, PathBuf::from).join(format!("cli/1.10/{case}.json"));
@@ -38,7 +39,7 @@ fn every_command_and_option_of_consul_exists_or_is_listed_as_missing() {
         let args = words(&answer["run"]);
         let (status, help, errors) = run(&args);
         assert_eq!((status, &*errors), (0, ""), "{args:?}");
-        // A name is listed at the beginning of a line that is indented less than a description.
+        // Each name starts a line that is indented less than the descriptions.
         let entries = help.lines().filter(|line| line.starts_with("  ") && !line.starts_with("      "));
         let listed: Vec<_> = entries.filter_map(|line| line.trim_start().split([' ', '=']).next()).collect();
         for name in words(&answer["stdout"]) {

@@ -1,4 +1,4 @@
-//! Key history through the commands and the client library.
+//! Tests of key history, through the CLI and the client library.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
@@ -15,11 +15,11 @@ use super::operator::run;
 
 fn dev() -> Agent {
     let agent = Agent::dev();
-    agent.wait_for_leader();
+    agent.wait_for_catalog("");
     agent
 }
 
-/// Runs `lictor kv` with arguments that are separated by spaces.
+/// Runs `lictor kv` with space-separated arguments.
 fn kv(agent: &Agent, args: &str) -> (i32, String, String) {
     run(agent, &["kv"].into_iter().chain(args.split(' ')).collect::<Vec<_>>())
 }
@@ -77,7 +77,7 @@ fn a_key_is_listed_compared_and_rolled_back() {
 
     ok(&agent, &format!("rollback -to={first} app/conf"));
     assert_eq!(ok(&agent, "get app/conf"), "a\nb\n\n");
-    // The fourth version displaces the first.
+    // The fourth version evicts the first.
     put(&agent, "app/conf", "c");
     assert_fails(&agent, &format!("rollback -to={first} app/conf"), "410");
     assert_eq!(ok(&agent, "get app/conf"), "c\n");
@@ -128,7 +128,10 @@ fn locks_show_in_versions_and_in_a_dry_run() {
     ok(&agent, &format!("put -acquire -session={session} app/lock held"));
     assert!(ok(&agent, "history app/lock").contains(&format!("(locked by session {session})")));
     let review = ok(&agent, &format!("rollback -recurse -to={before} -dry-run app/"));
-    assert!(review.contains(&format!("app/lock is locked by session {session}. The rollback deletes it")), "{review}");
+    assert!(
+        review.contains(&format!("app/lock is locked by session {session}. The rollback deletes the key")),
+        "{review}"
+    );
 }
 
 #[test]
@@ -197,8 +200,8 @@ fn history_obeys_default_deny() {
     assert_eq!(ok(&agent, &format!("get -token={reader} app/port")), "1\n");
 }
 
-/// Runs `act` against a server that answers one request as Consul does: it ignores unknown parameters, and responds to unknown
-/// routes with 404. Returns the result of `act` and the request line.
+/// Runs `act` against a mock server that answers one request. Like Consul, the mock ignores unknown parameters and
+/// responds to unknown routes with 404. Returns the result of `act` and the request line.
 fn against_consul<T>(act: impl FnOnce(&str) -> T) -> (T, String) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();

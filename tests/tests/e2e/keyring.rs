@@ -1,5 +1,5 @@
-//! Encrypted gossip between real agents: keys are replaced and switched on while the cluster works, and an agent with
-//! another key stays out.
+//! Tests of encrypted gossip between real agents. The tests rotate keys, enable encryption in a running cluster, and
+//! check that agents with a different key are rejected.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 use std::thread;
 
 use lictor_tests::agent::{Process, Signal};
-use lictor_tests::cluster::{client, joining, server_of, wait_for_members};
+use lictor_tests::cluster::{client, joining, server_of, wait_for_members, wait_for_voters};
 use lictor_tests::load::Load;
 use lictor_tests::{Agent, binary, until};
 use serde_json::json;
@@ -16,7 +16,7 @@ const FIRST: &str = "pUqJrVyVRj5jsiYEkM/tFQ==";
 const SECOND: &str = "3lg9DxVfKNzI8O+IQ5Ek+Q==";
 const SERVERS: [&str; 3] = ["s0", "s1", "s2"];
 
-/// Options with a key, and whom to join if there is somebody.
+/// Adds the first gossip key to `options`. If an agent is given, also adds an option to join that agent.
 fn encrypted(mut options: Vec<String>, whom: Option<&Agent>) -> Vec<String> {
     options.push(format!("-encrypt={FIRST}"));
     whom.map_or(options.clone(), |whom| joining(options, whom))
@@ -29,22 +29,22 @@ fn wait_for_cluster(agents: &[Agent], names: &[&str]) {
     }
 }
 
-/// Runs `lictor keyring` on an agent.
+/// Runs `lictor keyring` against an agent.
 fn run_keyring(agent: &Agent, option: &str) -> Output {
     let mut command = Command::new(binary::lictor());
     let output = command.args(["keyring", option]).env("CONSUL_HTTP_ADDR", agent.address().to_string()).output();
     output.unwrap()
 }
 
-/// Runs `lictor keyring` on an agent, and returns what it printed.
+/// Runs `lictor keyring` against an agent, asserts success, and returns the standard output.
 fn keyring(agent: &Agent, option: &str) -> String {
     let output = run_keyring(agent, option);
     assert!(output.status.success(), "{option}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Checks that no agent took another one for dead or refused its packets.
-fn assert_peace(agents: &[Agent]) {
+/// Asserts that no agent has declared another agent failed or dropped another agent's packets.
+fn assert_no_gossip_failures(agents: &[Agent]) {
     for agent in agents {
         let log = agent.output();
         assert!(!log.contains("EventMemberFailed") && !log.contains("dropping gossip from"), "{log}");
@@ -52,7 +52,7 @@ fn assert_peace(agents: &[Agent]) {
 }
 
 #[test]
-fn keys_are_replaced_while_five_agents_work() {
+fn keys_are_rotated_on_five_agents_under_load() {
     let directory = tempfile::tempdir().unwrap();
     let names = ["s0", "s1", "s2", "c0", "c1"];
     let options = |name: &str| match name {
@@ -70,7 +70,7 @@ fn keys_are_replaced_while_five_agents_work() {
         for (step, operation) in
             [format!("-install={new}"), format!("-use={new}"), format!("-remove={old}")].iter().enumerate()
         {
-            // Each agent gets its turn.
+            // Send each command to a different agent.
             keyring(&agents[(3 * round + step) % 5], operation);
         }
         let listed = keyring(&agents[round], "-list");
@@ -79,13 +79,13 @@ fn keys_are_replaced_while_five_agents_work() {
     for written in load.map(Load::stop) {
         assert!(written.refused == 0 && !written.acknowledged.is_empty(), "{written:?}");
     }
-    assert_peace(&agents);
+    assert_no_gossip_failures(&agents);
     let file = directory.path().join("s1/serf/local.keyring");
     let stored: Vec<String> = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
     assert_eq!(stored, [SECOND]);
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
 
-    // Its configuration still has the first key.
+    // The restarted server's configuration still has the first key.
     agents.remove(1).end(Signal::KILL);
     let back = Agent::start(&encrypted(options("s1"), Some(&agents[0])));
     let unused = "[WARN] agent: the gossip key in the configuration is NOT used: the keyring serf/local.keyring";
@@ -95,7 +95,7 @@ fn keys_are_replaced_while_five_agents_work() {
 }
 
 #[test]
-fn commands_at_once_lock_no_server_out() {
+fn concurrent_commands_do_not_lock_a_server_out() {
     let directory = tempfile::tempdir().unwrap();
     let mut servers: Vec<Agent> = Vec::new();
     for name in SERVERS {
@@ -110,17 +110,19 @@ fn commands_at_once_lock_no_server_out() {
             (used.join().unwrap(), removed.join().unwrap())
         });
         assert!(!used.status.success() || !removed.status.success(), "{used:?} {removed:?}");
-        // Whatever became of them, all have the first key, and each hears the others.
+        // Whichever command won, all servers still have the first key and can reach each other.
         keyring(&servers[1], &format!("-use={FIRST}"));
         let listed = keyring(&servers[1], "-list");
         assert!(listed.contains(&format!("{FIRST} [3/3]")), "{listed}");
     }
-    assert_peace(&servers);
+    assert_no_gossip_failures(&servers);
 
-    // A majority must not call done what the third server has not done.
+    // A change must not report success if only a majority of the servers has applied it.
     let third = servers.pop().unwrap();
     third.end(Signal::KILL);
-    until("the third server has failed", || servers[0].output().contains("EventMemberFailed: s2").then_some(()));
+    for server in &servers {
+        until("the third server has failed", || server.output().contains("EventMemberFailed: s2").then_some(()));
+    }
     for option in [format!("-install={SECOND}"), format!("-use={SECOND}")] {
         let refused = run_keyring(&servers[0], &option);
         let said = String::from_utf8_lossy(&refused.stdout).into_owned() + &String::from_utf8_lossy(&refused.stderr);
@@ -131,7 +133,7 @@ fn commands_at_once_lock_no_server_out() {
 }
 
 #[test]
-fn keyring_of_a_live_cluster_keeps_strangers_out() {
+fn agents_without_the_key_cannot_join() {
     let directory = tempfile::tempdir().unwrap();
     let inside = Agent::start(&["-dev", "-node=inside", &format!("-encrypt={FIRST}")]);
     for (name, key, why) in [
@@ -150,7 +152,7 @@ fn keyring_of_a_live_cluster_keeps_strangers_out() {
 }
 
 #[test]
-fn keyring_is_switched_on_agent_by_agent() {
+fn encryption_is_enabled_by_a_rolling_restart() {
     let directory = tempfile::tempdir().unwrap();
     let mut servers: Vec<Agent> = Vec::new();
     for name in SERVERS {
@@ -165,14 +167,16 @@ fn keyring_is_switched_on_agent_by_agent() {
             json!({ "encrypt": FIRST, "encrypt_verify_incoming": incoming, "encrypt_verify_outgoing": outgoing });
         fs::write(&file, settings.to_string()).unwrap();
         for name in SERVERS {
-            // The first of the list is the one that runs for longest.
+            // The first server in the list has been running the longest.
             servers.remove(0).end(Signal::TERM);
             let mut options = joining(server_of(3, name, directory.path()), &servers[0]);
             options.push(format!("-config-file={}", file.display()));
             servers.push(Agent::start(&options));
             wait_for_cluster(&servers, &SERVERS);
+            // The server has new ports. Raft must record its address before the next server stops.
+            wait_for_voters(&servers[0], &servers.iter().collect::<Vec<_>>());
         }
-        assert_peace(&servers);
+        assert_no_gossip_failures(&servers);
     }
     assert!(keyring(&servers[0], "-list").contains(&format!("{FIRST} [3/3]")));
     let statistics = servers[0].get("/v1/agent/self").json();

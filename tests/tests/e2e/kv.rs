@@ -1,4 +1,5 @@
-//! The key-value store, as its users meet it: curl, the documents' examples, mistakes.
+//! Tests of the key-value store as users see it: HTTP requests, the CLI, the documentation's examples, and invalid
+//! input.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -6,7 +7,7 @@ use std::time::{Duration, Instant};
 use lictor_tests::{Agent, binary};
 use serde_json::{Value, json};
 
-/// An agent that takes writes.
+/// Starts a dev agent and waits until it accepts writes.
 fn dev() -> Agent {
     let agent = Agent::dev();
     agent.wait_for_leader();
@@ -14,7 +15,7 @@ fn dev() -> Agent {
 }
 
 #[test]
-fn the_readme_s_first_steps_work() {
+fn readme_first_steps_work() {
     let agent = dev();
     assert_eq!(agent.ask("PUT", "/v1/kv/zip", b"test").text(), "true");
     let answer = agent.get("/v1/kv/zip?pretty");
@@ -30,7 +31,7 @@ fn the_readme_s_first_steps_work() {
 }
 
 #[test]
-fn options_of_puts_gets_and_deletes_do_what_they_say() {
+fn put_get_and_delete_options_work() {
     let agent = dev();
     agent.put("/v1/kv/web/a?flags=18446744073709551615", b"1");
     agent.put("/v1/kv/web/sub/b", b"2");
@@ -54,7 +55,7 @@ fn options_of_puts_gets_and_deletes_do_what_they_say() {
 }
 
 #[test]
-fn urls_are_taken_as_they_are_typed() {
+fn unescaped_characters_in_urls_are_accepted() {
     let agent = dev();
     let mut connection = agent.http();
     for key in ["a<b>c", "a#b", "köln"] {
@@ -65,7 +66,7 @@ fn urls_are_taken_as_they_are_typed() {
 }
 
 #[test]
-fn a_blocked_read_wakes_for_its_own_key_and_no_other() {
+fn blocking_query_wakes_only_for_its_own_key() {
     let agent = dev();
     agent.put("/v1/kv/watched", b"1");
     let index = agent.get("/v1/kv/watched").index();
@@ -112,7 +113,7 @@ fn bad_input_is_refused_with_a_reason_and_changes_nothing() {
 }
 
 #[test]
-fn bodies_that_are_cut_short_change_nothing() {
+fn truncated_bodies_change_nothing() {
     let agent = dev();
     for request in [
         "PUT /v1/kv/cut HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nhalf",
@@ -159,9 +160,9 @@ fn the_command_line_puts_gets_and_deletes() {
     assert!(refused.contains("dial tcp 127.0.0.1:1: connect: connection refused"), "{refused}");
 }
 
-/// Hyphens do not matter, and what names no session is no mistake everywhere.
+/// Hyphens in a session ID are optional, and only some routes treat an unknown ID as an error.
 #[test]
-fn ids_of_sessions_are_read_as_by_consul() {
+fn session_ids_are_parsed_as_in_consul() {
     let agent = dev();
     let (unknown, without_hyphens, wrong) =
         ("adf4238a-882b-9ddc-4a9d-5b6758e4159e", "adf4238a882b9ddc4a9d5b6758e4159e0000", "nonsense");
@@ -190,7 +191,7 @@ fn ids_of_sessions_are_read_as_by_consul() {
 }
 
 #[test]
-fn a_leader_calls_its_own_answers_fresh() {
+fn leader_reports_a_last_contact_of_zero() {
     let agent = dev();
     agent.put("/v1/kv/a", b"1");
     let index = agent.get("/v1/kv/a").index();

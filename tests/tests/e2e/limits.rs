@@ -1,4 +1,5 @@
-//! What one client takes is not taken from others.
+//! Tests that one client cannot exhaust an agent's file descriptors or forge log lines, and that configured response
+//! headers are sent.
 
 use std::fs;
 use std::net::TcpStream;
@@ -7,14 +8,14 @@ use lictor_tests::agent::server_options;
 use lictor_tests::{Agent, until};
 
 #[test]
-fn idle_connections_leave_files_to_the_log() {
+fn idle_connections_leave_file_descriptors_for_the_raft_log() {
     let directory = tempfile::tempdir().unwrap();
     let agent = Agent::start_with_files(200, &server_options(directory.path()));
     agent.wait_for_leader();
     let mut writer = agent.http();
     let idle: Vec<_> = (0..400).map_while(|_| TcpStream::connect(agent.address()).ok()).collect();
     assert!(idle.len() > 100, "{}", idle.len());
-    // As much as fills several segments of the log.
+    // Write enough to fill several log segments.
     let value = vec![b'x'; 500 << 10];
     for number in 0..200 {
         let answer = writer.request("PUT", &format!("/v1/kv/big/{}", number % 4), &value).unwrap();
@@ -25,7 +26,7 @@ fn idle_connections_leave_files_to_the_log() {
 }
 
 #[test]
-fn idle_connections_to_all_ports_leave_files_to_the_log() {
+fn idle_connections_to_all_ports_leave_file_descriptors_for_the_raft_log() {
     let directory = tempfile::tempdir().unwrap();
     let mut options = server_options(directory.path());
     options.push("-dns-port=0".to_owned());
@@ -50,7 +51,7 @@ fn idle_connections_to_all_ports_leave_files_to_the_log() {
 }
 
 #[test]
-fn text_of_clients_makes_no_line_of_the_log() {
+fn client_input_cannot_forge_a_log_line() {
     let agent = Agent::dev();
     let forged = "a\\n    2001/01/01 00:00:00 [ERR] FORGED";
     let service = format!("{{\"Name\": \"x\", \"ID\": \"{forged}\"}}");

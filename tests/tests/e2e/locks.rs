@@ -1,4 +1,4 @@
-//! Locks and semaphores under fire: leaders that are killed, holders that are stopped, contenders that crowd.
+//! Tests of locks and semaphores under stress: killed leaders, paused holders, and many contenders.
 
 use std::cell::Cell;
 use std::fs;
@@ -20,21 +20,22 @@ use lictor_tests::{Agent, binary, until};
 use rustix::process::{Pid, kill_process_group};
 use serde_json::json;
 
-/// The leader is killed so often.
+/// The number of times that the leader is killed.
 const KILLS: usize = 10;
 const TTL: Duration = Duration::from_secs(4);
 const LOCK_DELAY: Duration = Duration::from_secs(1);
-/// A lock that nobody gives back can be had after twice the TTL and the lock delay; then somebody must notice, on a machine
-/// that has other things to do.
+/// Extra time for a waiting client to notice a free lock on a busy machine. An abandoned lock becomes free after twice
+/// the TTL plus the lock delay.
 const SLACK: Duration = Duration::from_secs(4);
 
-/// Three servers that lose no time, and two clients of theirs whose sessions no server's death ends.
+/// Three servers with short timeouts, and two client agents. Sessions are created on the client agents, so a server's
+/// death does not end them.
 struct Cluster {
     directory: tempfile::TempDir,
     servers: Vec<Agent>,
-    /// Where the servers are, whenever they are: those of raft and of gossip.
+    /// Each server's raft port and gossip port, which it keeps across restarts.
     ports: Vec<[String; 2]>,
-    /// The options that bind the servers.
+    /// Each server's `-bind` option.
     addresses: [String; 3],
     clients: Vec<Agent>,
 }
@@ -73,7 +74,7 @@ impl Cluster {
         cluster
     }
 
-    /// A server, new or back.
+    /// Starts or restarts the server at position `at`.
     fn server(&self, at: usize) -> Agent {
         let mut options = server_of(3, &format!("s{at}"), self.directory.path());
         options.push(self.addresses[at].clone());
@@ -87,7 +88,7 @@ impl Cluster {
         }
     }
 
-    /// Kills whoever leads, sees that another one does, and brings the killed one back.
+    /// Kills the leader, waits for a new one, and restarts the killed server.
     fn kill_the_leader(&mut self) {
         let at = until("a leader is known", || leader(&self.clients[0], &self.servers));
         self.servers.remove(at).end(Signal::KILL);
@@ -100,10 +101,11 @@ impl Cluster {
     }
 }
 
-/// A resource that everybody may write to at any time, and that knows by the sequence of locks whom to believe.
+/// A file that acts as the protected resource. Any process may append to it, and each line carries its writer's fencing
+/// token.
 struct Journal(PathBuf);
 
-/// A line of it: with the index of which tenure it was written, and by whom.
+/// A journal line: the index at which the writer acquired the lock, and the writer's name.
 type Line = (u64, String);
 
 impl Journal {
@@ -119,7 +121,8 @@ impl Journal {
         text.lines().filter_map(line).collect()
     }
 
-    /// The lines that a fence lets pass, which has never seen a greater index before, and those that it refuses.
+    /// Splits the lines into accepted and rejected ones, as a fencing check would. A line is rejected if an earlier
+    /// line has a higher index.
     fn fenced(&self) -> (Vec<Line>, Vec<Line>) {
         let mut greatest = 0;
         self.lines().into_iter().partition(|(index, _)| {
@@ -128,7 +131,7 @@ impl Journal {
         })
     }
 
-    /// The command that writes a line.
+    /// Returns a shell command that appends a line to the journal.
     fn writing(&self, who: &str) -> String {
         format!("echo $LICTOR_LOCK_INDEX {who} >> {}", self.0.display())
     }
@@ -142,10 +145,10 @@ fn lock(address: SocketAddr, command: &str) -> Command {
     lock
 }
 
-/// Takes the lock again and again, each time for a moment of work.
+/// Repeatedly acquires the lock and runs `command`, until `stop` is set.
 fn contend(address: SocketAddr, command: &str, stop: &AtomicBool) {
     while !stop.load(Ordering::Relaxed) {
-        // Without a leader it may fail, which costs a turn and no more.
+        // The command may fail while there is no leader. The next iteration retries it.
         let _ = lock(address, command).output().unwrap();
     }
 }
@@ -154,11 +157,11 @@ fn contend(address: SocketAddr, command: &str, stop: &AtomicBool) {
 fn locks_hold_while_leaders_are_killed_and_holders_are_stopped() {
     let mut cluster = Cluster::start();
     let journal = Journal::in_folder(cluster.directory.path());
-    no_two_work_at_once_while_leaders_are_killed(&mut cluster, &journal);
-    a_holder_that_is_stopped_is_succeeded_in_time(&cluster, &journal);
+    mutual_exclusion_holds_while_leaders_are_killed(&mut cluster, &journal);
+    paused_holder_is_replaced_in_time(&cluster, &journal);
 }
 
-fn no_two_work_at_once_while_leaders_are_killed(cluster: &mut Cluster, journal: &Journal) {
+fn mutual_exclusion_holds_while_leaders_are_killed(cluster: &mut Cluster, journal: &Journal) {
     let start = Instant::now();
     let stop = AtomicBool::new(false);
     let addresses: Vec<_> = cluster.clients.iter().map(Agent::address).collect();
@@ -169,12 +172,17 @@ fn no_two_work_at_once_while_leaders_are_killed(cluster: &mut Cluster, journal: 
             let stop = &stop;
             scope.spawn(move || contend(address, &work, stop));
         }
-        // Whatever fails here, those who contend are to end.
-        let _end = Raise(&stop);
+        // Stop the contenders even if an assertion fails.
+        let _end = SetOnDrop(&stop);
         for _ in 0..KILLS {
             let before = journal.lines().len();
             cluster.kill_the_leader();
             until("work goes on", || (journal.lines().len() > before).then_some(()));
+        }
+        // The lock is not fair, and a contender may have spent the whole time waiting to retry a failed request.
+        for who in ["a", "b"] {
+            let has_written = || journal.lines().iter().any(|(_, writer)| writer == who);
+            until_within(2 * TIMEOUT, &format!("{who} has held the lock"), || has_written().then_some(()));
         }
     });
     let (passed, refused) = journal.fenced();
@@ -183,25 +191,22 @@ fn no_two_work_at_once_while_leaders_are_killed(cluster: &mut Cluster, journal: 
     for pair in passed.windows(2) {
         assert!(pair[0].0 < pair[1].0 || pair[0].1 == pair[1].1, "two in one tenure: {pair:?}");
     }
-    for who in ["a", "b"] {
-        assert!(passed.iter().any(|(_, writer)| writer == who), "{who} never had the lock");
-    }
 }
 
-/// Raises a flag when it is dropped.
-struct Raise<'f>(&'f AtomicBool);
+/// A guard that sets a flag when it is dropped.
+struct SetOnDrop<'f>(&'f AtomicBool);
 
-impl Drop for Raise<'_> {
+impl Drop for SetOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
-fn a_holder_that_is_stopped_is_succeeded_in_time(cluster: &Cluster, journal: &Journal) {
+fn paused_holder_is_replaced_in_time(cluster: &Cluster, journal: &Journal) {
     let folder = cluster.directory.path().display();
     let work = |who: &str| {
         let writing = journal.writing(who);
-        // It ends with the folder at the latest.
+        // The loop ends at the latest when the temporary directory is removed.
         format!("echo $$ > {folder}/{who}.pid; while [ -e {folder}/config.json ]; do {writing}; sleep 0.02; done")
     };
     let first_of = |who: &str| journal.lines().into_iter().find(|(_, writer)| writer == who).map(|(index, _)| index);
@@ -222,7 +227,8 @@ fn a_holder_that_is_stopped_is_succeeded_in_time(cluster: &Cluster, journal: &Jo
     assert!(pause > TTL + LOCK_DELAY, "the session of one that renewed it in time ended too soon: {pause:?}");
     assert!(next > held, "{next} > {held}");
 
-    // Back again, the first one works on until it hears that it must not. The fence knows.
+    // Once resumed, the first holder keeps writing until it learns that it lost the lock. The fence rejects those
+    // writes.
     let seen = journal.lines().len();
     kill_process_group(group, Signal::CONT).unwrap();
     until("the first one works beyond its time", || {
@@ -241,14 +247,14 @@ fn a_holder_that_is_stopped_is_succeeded_in_time(cluster: &Cluster, journal: &Jo
     assert_eq!(successor.wait().code(), Some(0), "{}", successor.output());
 }
 
-/// A client and what it runs in.
-fn alone<T>(agent: &Agent, run: impl AsyncFnOnce(&Client) -> T) -> T {
+/// Runs `run` with a client for `agent` on a new async runtime.
+fn with_client<T>(agent: &Agent, run: impl AsyncFnOnce(&Client) -> T) -> T {
     let client = Client::at(agent.address().to_string());
     client::runtime().unwrap().block_on(run(&client))
 }
 
 #[test]
-fn a_semaphore_has_as_many_holders_as_it_is_told() {
+fn semaphore_admits_exactly_its_limit_of_holders() {
     let agent = Agent::dev();
     agent.wait_for_catalog("");
     let (inside, most, turns) = (Cell::new(0), Cell::new(0), Cell::new(0));
@@ -259,7 +265,7 @@ fn a_semaphore_has_as_many_holders_as_it_is_told() {
             let mut held = semaphore.acquire(std::future::pending()).await.unwrap().unwrap();
             inside.set(inside.get() + 1);
             most.set(most.get().max(inside.get()));
-            // The first one stays until it has company, however slow the others are.
+            // The first holder waits until there is a second holder, no matter how slow the other clients are.
             loop {
                 tokio::select! {
                     () = held.lost() => panic!("lost a place for no reason"),
@@ -275,7 +281,7 @@ fn a_semaphore_has_as_many_holders_as_it_is_told() {
             held.release().await.unwrap();
         }
     };
-    alone(&agent, async |client| {
+    with_client(&agent, async |client| {
         tokio::join!(contender(client), contender(client), contender(client), contender(client), contender(client));
         let semaphore = Semaphore::new(client, "slots", 2, Terms::default());
         let held = semaphore.acquire(std::future::pending()).await.unwrap().unwrap();
@@ -293,10 +299,10 @@ fn a_semaphore_has_as_many_holders_as_it_is_told() {
 }
 
 #[test]
-fn a_lock_has_one_holder_whose_index_grows() {
+fn lock_has_one_holder_and_an_increasing_index() {
     let agent = Agent::dev();
     agent.wait_for_catalog("");
-    alone(&agent, async |client| {
+    with_client(&agent, async |client| {
         let terms = Terms { lock_delay: Some(Duration::from_secs(1)), ..Terms::default() };
         let lock = Lock::new(client, "lead", terms);
         let mut first = lock.acquire(std::future::pending()).await.unwrap().unwrap();
@@ -306,17 +312,18 @@ fn a_lock_has_one_holder_whose_index_grows() {
         assert!(lock.acquire(enough).await.unwrap().is_none(), "it is held");
         assert!(matches!(lock.clean_up().await, Err(Error::InUse(_))));
 
+        // The lock delay starts when the session is destroyed, not when the holder notices.
+        let start = Instant::now();
         agent.put(&format!("/v1/session/destroy/{}", sequencer.session), b"");
         let told = tokio::time::timeout(Duration::from_secs(20), first.lost()).await;
         assert!(told.is_ok(), "whoever loses a lock hears of it");
-        let start = Instant::now();
         let second = lock.acquire(std::future::pending()).await.unwrap().unwrap();
-        assert!(start.elapsed() > Duration::from_millis(500), "the lock delay is waited for");
+        assert!(start.elapsed() > Duration::from_millis(900), "the lock delay is waited for");
         assert!(second.sequencer().unwrap().index > sequencer.index);
         second.release().await.unwrap();
         lock.clean_up().await.unwrap();
 
-        // The key is gone, and with it the count of its acquisitions. The index goes on.
+        // Deleting the key resets its lock index, but the sequencer's index keeps increasing.
         let third = lock.acquire(std::future::pending()).await.unwrap().unwrap();
         assert_eq!(third.sequencer().unwrap().lock_index, 1);
         assert!(third.sequencer().unwrap().index > sequencer.index);

@@ -1,5 +1,5 @@
-//! A server whose log has lost its end joins its cluster again, and nothing that was acknowledged is lost. If all have lost theirs, the one
-//! whose log reaches furthest goes on.
+//! Tests servers that lose the tail of their raft log. Such a server must rejoin its cluster without losing
+//! acknowledged writes. If all servers lose their tails, the cluster recovers from the longest log.
 
 use std::fs::{self, OpenOptions};
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ fn write(agent: &Agent, from: u32, to: u32) {
     }
 }
 
-/// The segments of the log that hold anything, in order.
+/// Returns the log segments that contain data, in order.
 fn segments(data: &Path) -> Vec<PathBuf> {
     let files = fs::read_dir(data.join("raft")).unwrap().map(|file| file.unwrap().path());
     let is_log = |path: &PathBuf| path.file_name().unwrap().to_string_lossy().starts_with("wal-");
@@ -28,14 +28,14 @@ fn segments(data: &Path) -> Vec<PathBuf> {
     segments
 }
 
-/// Cuts the last segment off behind its first half, as a failing disk or a hasty restore may.
+/// Truncates the last segment to half of its data, as a failing disk or a careless restore might.
 fn cut(data: &Path) {
     let last = segments(data).pop().expect("a log");
     let end = fs::read(&last).unwrap().iter().rposition(|byte| *byte != 0).unwrap() as u64;
     OpenOptions::new().write(true).open(last).unwrap().set_len(end / 2).unwrap();
 }
 
-/// Overwrites the log with zeros: so many hundredths of what is used in its last segment are left.
+/// Zeroes the tail of the last segment, keeping `left` percent of its data.
 fn zero(data: &Path, left: usize) {
     let last = segments(data).pop().expect("a log");
     let mut bytes = fs::read(&last).unwrap();
@@ -48,14 +48,15 @@ fn zero_half(data: &Path) {
     zero(data, 50);
 }
 
-/// Waits until the mark of the log covers its last write. An agent renews it soon after each write.
+/// Waits until the log mark covers the last write. The log mark is the file `agent/log`, which records the end of the
+/// log. The agent updates the mark soon after each write.
 fn wait_for_mark(data: &Path) {
     until("the mark of the log covers its last write", || {
         let log = fs::read(segments(data).pop()?).ok()?;
         let last = log.windows(4).rposition(|letters| letters == b"LWRT")?;
         let written = u64::from_le_bytes(log[last + 8..last + 16].try_into().ok()?);
         let mark = fs::read(data.join("agent/log")).ok()?;
-        // Three numbers behind the header: the segment, its length, the write.
+        // Three variable-length integers follow the header: the segment, its length, and the write number.
         let mut rest = mark.get(12..)?;
         let mut marked = 0;
         for _ in 0..3 {
@@ -80,15 +81,15 @@ fn remove(data: &Path) {
     fs::remove_dir_all(data.join("raft")).unwrap();
 }
 
-/// The options by which an agent returns to where it was.
-fn place_of(agent: &Agent) -> [String; 3] {
+/// Returns the options that make an agent restart with the same address and ports.
+fn address_options(agent: &Agent) -> [String; 3] {
     let member = &agent.get("/v1/agent/self").json()["Member"];
     let port = member["Tags"]["port"].as_str().expect("a text").to_owned();
     let gossip = agent.gossip();
     [format!("-server-port={port}"), format!("-serf-lan-port={}", gossip.port()), format!("-bind={}", gossip.ip())]
 }
 
-/// Three servers with 300 keys.
+/// Starts three servers, writes 300 keys, and waits until every server has all of them.
 fn cluster(root: &Path) -> Vec<Agent> {
     let options = |name| [server_of(3, name, root), vec![own_address()]].concat();
     let mut servers = vec![Agent::start(&options(NAMES[0]))];
@@ -100,15 +101,19 @@ fn cluster(root: &Path) -> Vec<Agent> {
     wait_for_voters(&servers[0], &servers.iter().collect::<Vec<_>>());
     servers[0].put("/v1/operator/autopilot/configuration", br#"{"ServerStabilizationTime": "1s"}"#);
     write(&servers[0], 0, 300);
+    // A write needs only a quorum, so one server may lag.
+    for server in &servers {
+        until("the last key is replicated", || (server.get("/v1/kv/load/299?stale").status == 200).then_some(()));
+    }
     servers
 }
 
-fn loses(damage: fn(&Path)) {
+fn assert_rejoins_after(damage: fn(&Path)) {
     let root = tempfile::tempdir().unwrap();
     let options = |name| server_of(3, name, root.path());
     let mut servers = cluster(root.path());
     let data = root.path().join(NAMES[1]);
-    let place = place_of(&servers[1]);
+    let place = address_options(&servers[1]);
     wait_for_mark(&data);
     let id = fs::read_to_string(data.join("node-id")).unwrap();
     servers.remove(1).end(Signal::KILL);
@@ -116,13 +121,13 @@ fn loses(damage: fn(&Path)) {
     let mut returning = joining(options(NAMES[1]), &servers[0]);
     returning.extend(place);
     let again = Agent::start(&returning);
-    // The log lines of the start follow the banner.
+    // The startup log lines appear after the banner, so wait for them.
     until("the loss is logged", || again.output().contains("has lost its most recent entries").then_some(()));
     assert_ne!(fs::read_to_string(data.join("node-id")).unwrap(), id, "it may have voted under its old ID");
     servers.insert(1, again);
     wait_for_voters(&servers[0], &servers.iter().collect::<Vec<_>>());
 
-    // Now another one may fail.
+    // The server is a voter again, so the cluster survives the loss of another one.
     servers.remove(2).end(Signal::KILL);
     until("there is a leader again", || (servers[1].ask("PUT", "/v1/kv/after", b"x").text() == "true").then_some(()));
     let keys = servers[1].get("/v1/kv/load/?keys&consistent").json();
@@ -130,18 +135,18 @@ fn loses(damage: fn(&Path)) {
 }
 
 #[test]
-fn server_with_a_cut_log_joins_again_and_nothing_is_lost() {
-    loses(cut);
+fn server_with_a_truncated_log_rejoins_without_data_loss() {
+    assert_rejoins_after(cut);
 }
 
 #[test]
-fn server_without_its_log_joins_again_and_nothing_is_lost() {
-    loses(remove);
+fn server_without_its_log_rejoins_without_data_loss() {
+    assert_rejoins_after(remove);
 }
 
 #[test]
-fn server_whose_log_ends_in_zeros_joins_again_and_nothing_is_lost() {
-    loses(zero_half);
+fn server_whose_log_ends_in_zeros_rejoins_without_data_loss() {
+    assert_rejoins_after(zero_half);
 }
 
 #[test]
@@ -150,19 +155,19 @@ fn lone_server_whose_log_ends_in_zeros_refuses_to_start() {
     let agent = Agent::on(root.path());
     agent.wait_for_leader();
     write(&agent, 0, 100);
-    // The agent waits for the mark before it stops.
+    // On a graceful stop, the agent writes the log's mark first.
     agent.end(Signal::TERM);
     zero(root.path(), 90);
     let mut refusing = Process::agent(&server_options(root.path()));
     assert!(!refusing.wait().success());
     let said = refusing.output();
-    for part in ["the raft log has lost its most recent entries", "Nothing was changed", "remove agent/log"] {
+    for part in ["the raft log has lost its most recent entries", "Nothing was changed", "remove the file agent/log"] {
         assert!(said.contains(part), "{part:?} is not in {said:?}");
     }
 }
 
-/// How far what is left of a server's log reaches: the term and the index of its last entry.
-fn reach(data: &Path) -> (u64, u64) {
+/// Returns the term and the index of the last surviving entry in a server's log.
+fn last_position(data: &Path) -> (u64, u64) {
     let info = fs::read_to_string(data.join("raft/lost-info")).unwrap();
     let line = info.lines().find(|line| line.starts_with("The log reaches up to entry")).expect("it says so");
     let numbers = line.split([' ', '.']).filter_map(|word| word.parse().ok()).collect::<Vec<u64>>();
@@ -170,10 +175,10 @@ fn reach(data: &Path) -> (u64, u64) {
 }
 
 #[test]
-fn longest_log_goes_on_if_all_servers_have_lost_their_ends() {
+fn cluster_recovers_from_the_longest_log_if_all_logs_lose_their_tails() {
     let root = tempfile::tempdir().unwrap();
     let servers = cluster(root.path());
-    let places: Vec<_> = servers.iter().map(place_of).collect();
+    let places: Vec<_> = servers.iter().map(address_options).collect();
     let data: Vec<_> = NAMES.iter().map(|name| root.path().join(name)).collect();
     data.iter().for_each(|data| wait_for_mark(data));
     for server in servers {
@@ -197,7 +202,7 @@ fn longest_log_goes_on_if_all_servers_have_lost_their_ends() {
         server.end(Signal::TERM);
     }
 
-    let reached: Vec<_> = data.iter().map(|data| reach(data)).collect();
+    let reached: Vec<_> = data.iter().map(|data| last_position(data)).collect();
     let longest = (0..3).max_by_key(|n| reached[*n]).unwrap();
     assert_eq!(longest, 1, "{reached:?}");
     let id = fs::read_to_string(data[longest].join("node-id")).unwrap();

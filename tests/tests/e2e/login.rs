@@ -1,4 +1,4 @@
-//! Login by JWT through the commands and the API, against a key server in this process.
+//! Tests of JWT login through the CLI and the API, using an in-process key server.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -27,7 +27,7 @@ fn key(number: u8) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[number; 32]).unwrap()
 }
 
-/// Returns a JWT for the service `web` that is valid for an hour. `changes` replaces claims and the algorithm.
+/// Returns a JWT for the service `web` that is valid for an hour. `changes` overrides claims and the algorithm.
 fn jwt(key_number: u8, changes: &Value) -> String {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
     let mut claims = json!({ "iat": now, "exp": now + 3600, "aud": "lictor", "service": "web", "alg": "EdDSA" });
@@ -37,7 +37,7 @@ fn jwt(key_number: u8, changes: &Value) -> String {
     format!("{signed}.{}", URL_SAFE_NO_PAD.encode(key(key_number).sign(signed.as_bytes())))
 }
 
-/// An issuer that serves a key set at `/keys`, a discovery document, and responses that are unusable.
+/// A mock issuer that serves a key set at `/keys`, a discovery document, and several invalid responses.
 struct Issuer {
     url: String,
     /// The number of the only key in the key set.
@@ -81,7 +81,7 @@ impl Issuer {
         }
     }
 
-    /// Returns the `Config` of a method that finds its keys at a path of this issuer.
+    /// Returns the `Config` of an auth method that fetches its keys from `path` on this issuer.
     fn config(&self, field: &str, path: &str) -> Value {
         json!({
             field: format!("{}{path}", self.url), "JWTSupportedAlgs": ["EdDSA"], "BoundAudiences": ["lictor"],
@@ -116,7 +116,8 @@ fn set_method(agent: &Agent, config: &Value) -> Answer {
     ask(agent, ROOT, "PUT", "/v1/acl/auth-method", &method.to_string())
 }
 
-/// Creates the method `ci`, and a rule that grants the service identity in the claim `service`.
+/// Creates the auth method `ci` and a binding rule. The rule grants a service identity, whose name comes from the
+/// `service` claim.
 fn trust(agent: &Agent, config: &Value) {
     let rule = json!({
         "AuthMethod": "ci", "Selector": "\"service\" in value", "BindType": "service", "BindName": "${value.service}",
@@ -140,7 +141,7 @@ fn register(agent: &Agent, token: &str, service: &str) -> u16 {
 }
 
 #[test]
-fn the_guide_logs_in_and_out_through_a_client_agent() {
+fn guide_commands_log_in_and_out_through_a_client_agent() {
     let (directory, issuer) = (tempfile::tempdir().unwrap(), Issuer::start());
     let path = directory.path();
     let server = server(path);
@@ -269,7 +270,7 @@ fn commands_manage_methods_and_rules() {
 }
 
 #[test]
-fn logins_survive_a_restart_and_an_archive_for_consul_until_their_method_is_deleted() {
+fn logins_survive_a_restart_and_a_consul_snapshot_until_their_method_is_deleted() {
     let (directory, issuer) = (tempfile::tempdir().unwrap(), Issuer::start());
     let (path, agent) = (directory.path(), server(directory.path()));
     trust(&agent, &issuer.config("JWKSURL", "/keys"));

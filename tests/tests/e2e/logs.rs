@@ -1,4 +1,4 @@
-//! The log: its file, and the lines that operators look for.
+//! Tests of the agent's log file and of the log lines that operators rely on.
 
 use std::fs;
 use std::path::Path;
@@ -19,7 +19,7 @@ fn wait_for_line(agent: &Agent, text: &str) {
     until(text, || agent.output().contains(text).then_some(()));
 }
 
-/// Returns what the files of a directory hold, in the order of their names.
+/// Returns the contents of the files in a directory, sorted by file name.
 fn files(directory: &Path) -> Vec<String> {
     let mut paths: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
@@ -27,7 +27,7 @@ fn files(directory: &Path) -> Vec<String> {
 }
 
 #[test]
-fn rotated_files_have_the_last_lines_of_the_output() {
+fn rotated_files_contain_the_last_lines_of_the_output() {
     let directory = tempfile::tempdir().unwrap();
     let config = blocks(PAGE, "Logs", "hcl")[0].replace("/var/log/lictor", &directory.path().display().to_string());
     let mut agent = Process::agent(&["-dev", &format!("-hcl={}", config.replace("10000000", "1000"))]);
@@ -44,7 +44,7 @@ fn rotated_files_have_the_last_lines_of_the_output() {
 }
 
 #[test]
-fn file_tells_why_an_agent_did_not_start_and_is_needed_for_the_start() {
+fn log_file_must_open_and_records_startup_errors() {
     let directory = tempfile::tempdir().unwrap();
     let ended = |file: &str, more: &str| {
         let mut agent = Process::agent(&["-dev", &format!("-log-file={}/{file}", directory.path().display()), more]);
@@ -57,7 +57,7 @@ fn file_tells_why_an_agent_did_not_start_and_is_needed_for_the_start() {
 }
 
 #[test]
-fn file_without_room_does_not_stop_the_agent() {
+fn full_log_file_does_not_stop_the_agent() {
     let agent = Agent::start(&["-dev", "-log-file=/dev/full"]);
     wait_for_line(&agent, "cannot write or rotate log_file: No space left");
     agent.put("/v1/kv/a", b"1");
@@ -65,7 +65,7 @@ fn file_without_room_does_not_stop_the_agent() {
 }
 
 #[test]
-fn critical_check_tells_its_reason_and_hostile_text_stays_on_its_line() {
+fn critical_check_logs_its_reason_and_hostile_text_stays_on_one_line() {
     let agent = Agent::dev();
     let check = json!({ "ID": HOSTILE, "Name": HOSTILE, "TTL": "1h", "Status": "passing" });
     assert_eq!(agent.ask("PUT", "/v1/agent/check/register", check.to_string().as_bytes()).status, 200);
@@ -82,7 +82,7 @@ fn critical_check_tells_its_reason_and_hostile_text_stays_on_its_line() {
 }
 
 #[test]
-fn hostile_text_stays_in_the_message_of_its_object() {
+fn hostile_text_stays_inside_the_json_log_message() {
     let directory = tempfile::tempdir().unwrap();
     let check =
         json!({ "id": HOSTILE, "name": "a", "args": ["sh", "-c", "echo \"$0\"; exit 2", HOSTILE], "interval": "1s" });
@@ -98,7 +98,7 @@ fn hostile_text_stays_in_the_message_of_its_object() {
 }
 
 #[test]
-fn server_without_a_cluster_says_how_to_found_one() {
+fn server_without_a_cluster_logs_how_to_bootstrap_one() {
     let directory = tempfile::tempdir().unwrap();
     let agent = Agent::start(&[client("s1", directory.path()), vec!["-server".to_owned()]].concat());
     wait_for_line(&agent, "[WARN] agent: this server is not part of a cluster");
@@ -106,7 +106,7 @@ fn server_without_a_cluster_says_how_to_found_one() {
 }
 
 #[test]
-fn autopilot_says_whom_it_promotes_and_removes() {
+fn autopilot_logs_promotions_and_removals() {
     let directory = tempfile::tempdir().unwrap();
     let quick = r#"-hcl=autopilot { server_stabilization_time = "100ms" last_contact_threshold = "5s" }"#.to_owned();
     let options = |name| [server_of(3, name, directory.path()), vec![quick.clone()]].concat();
@@ -121,7 +121,7 @@ fn autopilot_says_whom_it_promotes_and_removes() {
 }
 
 #[test]
-fn restored_snapshot_says_that_it_has_replaced_the_tokens() {
+fn restore_logs_that_it_replaced_the_tokens() {
     let directory = tempfile::tempdir().unwrap();
     let config = json!({ "acl": { "enabled": true, "tokens": { "initial_management": "root" } } });
     let agent = Agent::start(&configured(directory.path(), vec!["-dev".to_owned()], &config));

@@ -1,5 +1,5 @@
-//! End-to-end tests: real agents and commands as processes, with real sockets and disks. They are one binary, as each
-//! further one would be linked and run on its own.
+//! End-to-end tests, which run real agents and commands as processes, with real sockets and disks. The tests form a
+//! single binary, because each additional binary would be linked and run separately.
 
 mod acl;
 mod acl_page;
@@ -7,7 +7,6 @@ mod acl_rules;
 mod acl_streams;
 mod agent;
 mod agent_tokens;
-mod ages;
 mod audit;
 mod auto_encrypt;
 mod backup;
@@ -20,6 +19,7 @@ mod commands;
 mod commands_everyday;
 mod configuration;
 mod consul_name;
+mod consul_versions;
 mod discovery;
 mod disk_full;
 mod dns;

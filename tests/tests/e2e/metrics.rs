@@ -1,4 +1,4 @@
-//! Metrics of real agents: for Prometheus, as JSON, and for statsd.
+//! Tests of the metrics that real agents export to Prometheus, as JSON, and to statsd.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,10 +15,11 @@ use super::acl::{ask, configured};
 const PROMETHEUS: &str = r#"-hcl=telemetry { prometheus_retention_time = "1m" }"#;
 const SCRAPE: &str = "/v1/agent/metrics?format=prometheus";
 
-/// Text that would be more than text to a scraper, a statsd server, a reader of logs or a terminal.
+/// An injection payload with characters that are special to Prometheus scrapers, statsd servers, log parsers and
+/// terminals.
 pub(super) const HOSTILE: &str = "forged\"} 1\nforged_total 1\r\n    2026/01/01 00:00:00 [ERR] forged:1|c\u{1b}[2J\\";
 
-/// Returns the value of each series.
+/// Parses the Prometheus text format, and returns the value of each series.
 fn samples(text: &str) -> BTreeMap<String, f64> {
     let lines: Vec<_> = text.lines().filter(|line| !line.starts_with('#')).collect();
     let all = lines.iter().map(|line| line.rsplit_once(' ').unwrap());
@@ -38,7 +39,7 @@ fn wait_for(agent: &Agent, series: &str, value: f64) {
 }
 
 #[test]
-fn metrics_count_what_clients_do() {
+fn metrics_count_client_requests() {
     let agent = Agent::start(&["-dev", PROMETHEUS]);
     agent.put("/v1/kv/a", b"1");
     agent.put("/v1/kv/b", b"2");
@@ -79,7 +80,7 @@ fn metrics_count_what_clients_do() {
 }
 
 #[test]
-fn nothing_that_clients_send_becomes_a_series() {
+fn client_input_never_creates_a_series() {
     let agent = Agent::start(&["-dev", PROMETHEUS]);
     let send = |round: usize| {
         let name = format!("{HOSTILE}{round}");
@@ -102,7 +103,7 @@ fn nothing_that_clients_send_becomes_a_series() {
 }
 
 #[test]
-fn leader_tells_how_far_each_follower_lags() {
+fn leader_reports_the_lag_of_each_follower() {
     let directory = tempfile::tempdir().unwrap();
     let options = |name| [server_of(3, name, directory.path()), vec![PROMETHEUS.to_owned()]].concat();
     let mut servers = vec![Agent::start(&options("s1"))];
@@ -115,7 +116,8 @@ fn leader_tells_how_far_each_follower_lags() {
     wait_for(&other, r#"consul_members_servers{datacenter="dc1"}"#, 3.0);
     assert!(!scrape(&other).keys().any(|series| series.starts_with("consul_raft_")), "a client agent has no raft");
 
-    // Writes through the client agent are counted on the leader, and their replication on both sides.
+    // The leader counts writes that go through the client agent. Both the leader and the followers count the
+    // replication of these writes.
     other.put("/v1/kv/a", b"1");
     other.ask("PUT", "/v1/agent/service/register", br#"{"Name": "web"}"#);
     let total = |agents: &[Agent], name: &str| {
@@ -153,7 +155,7 @@ fn leader_tells_how_far_each_follower_lags() {
 }
 
 #[test]
-fn token_that_was_seen_reads_metrics_without_a_leader() {
+fn cached_token_reads_metrics_without_a_leader() {
     let directory = tempfile::tempdir().unwrap();
     let config = json!({
         "acl": { "enabled": true, "default_policy": "deny", "token_ttl": "1ms", "tokens": { "initial_management": "root" } },
@@ -189,7 +191,7 @@ fn prometheus_needs_its_setting_and_the_filter_is_reloaded() {
     assert!(!scrape(&agent).contains_key("consul_raft_apply"));
     fs::write(&file, r#"telemetry { prefix_filter = ["+consul.raft.apply"] filter_default = false }"#).unwrap();
     assert_eq!(agent.ask("PUT", "/v1/agent/reload", b"").status, 200);
-    // Prometheus is known by what it accepts, too.
+    // The `Accept` header also selects the Prometheus format.
     let mut http = agent.http();
     http.write(b"GET /v1/agent/metrics HTTP/1.1\r\nHost: localhost\r\nAccept: text/plain; version=0.0.4\r\n\r\n")
         .unwrap();

@@ -1,7 +1,7 @@
-//! Agents on networks of their own, which lose what they carry, fall apart and come together again.
+//! Tests of agents in separate network namespaces, with packet loss, partitions and recovery.
 //!
-//! Needs Linux, the right to make network namespaces, and the tools `ip` and `tc`; for a slow line also `vde_switch` and `wirefilter`.
-//! Where something of that is missing, the tests say so and do nothing.
+//! These tests need Linux, permission to create network namespaces, and the tools `ip` and `tc`. The high-latency link
+//! also needs `vde_switch` and `wirefilter`. If a prerequisite is missing, a test reports that and is skipped.
 
 use std::net::UdpSocket;
 use std::path::Path;
@@ -12,22 +12,23 @@ use lictor_tests::netns::Net;
 use lictor_tests::wait::until_within;
 use lictor_tests::{Agent, require, require_program, until};
 
-/// Under loss everything may take its time.
+/// A generous timeout, because packet loss slows everything down.
 const LONG: Duration = Duration::from_secs(90);
 
-/// Agents of a network, each at its own address: three servers, then clients.
+/// A set of agents on one network, each with its own address. The first three are servers, and the rest are client
+/// agents.
 struct Agents {
-    // Ended before their network goes.
+    // Declared before `net`, so that the agents stop before their network is removed.
     all: Vec<Agent>,
     net: Net,
     names: Vec<String>,
 }
 
 impl Agents {
-    /// Starts so many agents; nothing if there can be no network for them here, which is told.
+    /// Starts `number` agents. Reports the reason and returns `None` if the network cannot be created on this machine.
     fn start(number: usize, directory: &Path) -> Option<Self> {
         let net = Net::require(number)?;
-        // Ports as they are by default: each agent has a machine of its own, as it were.
+        // Each agent has its own namespace, so all of them can use the default ports.
         let names: Vec<_> = (0..number).map(|n| if n < 3 { format!("s{n}") } else { format!("c{n}") }).collect();
         let mut all = Vec::new();
         for (n, name) in names.iter().enumerate() {
@@ -48,14 +49,14 @@ impl Agents {
         Some(agents)
     }
 
-    /// Waits until an agent sees all of these so.
+    /// Waits until `agent` sees all of the given members with the status `wanted`.
     fn wait_for(&self, agent: &Agent, wanted: &str, whom: impl IntoIterator<Item = usize>) {
         for name in whom.into_iter().map(|n| &self.names[n]) {
             until_within(LONG, &format!("{name} is {wanted}"), || (status(agent, name) == Some(wanted)).then_some(()));
         }
     }
 
-    /// How often any of them has found that another one failed.
+    /// Returns the total number of member failures that the agents have logged.
     fn failures(&self) -> usize {
         self.all.iter().map(|agent| agent.output().matches("EventMemberFailed").count()).sum()
     }
@@ -68,21 +69,21 @@ fn write(agent: &Agent, key: &str) {
 }
 
 #[test]
-fn a_network_that_loses_a_fifth_makes_nobody_fail() {
+fn twenty_percent_packet_loss_causes_no_member_failures() {
     const WRITES: usize = 30;
     const AT_LEAST: Duration = Duration::from_secs(15);
     let directory = tempfile::tempdir().unwrap();
     let Some(agents) = Agents::start(5, directory.path()) else { return };
     let Some(()) = require("packet-loss", agents.net.lose(20)) else { return };
-    a_fifth_gets_lost(&agents.net);
-    // Each member is probed about once a second: enough of them for what is lost to show.
+    assert_packet_loss(&agents.net);
+    // Each member is probed about once per second. Run long enough for some of the probes to be lost.
     let (start, mut written, mut slowest) = (Instant::now(), 0, Duration::ZERO);
     while written < WRITES || start.elapsed() < AT_LEAST {
         let before = Instant::now();
         write(&agents.all[3 + written % 2], &format!("lossy/{written}"));
         slowest = slowest.max(before.elapsed());
         written += 1;
-        // No more than a few writes in a round trip that TCP has to repeat: this is about members.
+        // Pace the writes, because this test is about membership and not about TCP retransmissions.
         agents.all[4].http().is_silent(Duration::from_millis(100));
     }
     println!("{written} writes in {:?} with a fifth lost, the slowest in {slowest:?}", start.elapsed());
@@ -92,8 +93,8 @@ fn a_network_that_loses_a_fifth_makes_nobody_fail() {
     }
 }
 
-/// Sees that the network does what it was told to, as the test would otherwise prove nothing.
-fn a_fifth_gets_lost(net: &Net) {
+/// Checks that the network really drops a fifth of the packets. Otherwise the test would prove nothing.
+fn assert_packet_loss(net: &Net) {
     const SENT: usize = 200;
     let bind = |n: usize| net.node(n).within(|| UdpSocket::bind((Net::address(n).as_str(), 0)).unwrap());
     let (from, to) = (bind(0), bind(1));
@@ -106,16 +107,16 @@ fn a_fifth_gets_lost(net: &Net) {
     while arrived < SENT && to.recv(&mut [0; 8]).is_ok() {
         arrived += 1;
     }
-    // 160, and five standard deviations to each side.
+    // The expected count is 160. Allow five standard deviations on each side.
     assert!((132..=188).contains(&arrived), "{arrived} of {SENT} arrived");
 }
 
 #[test]
-fn a_cluster_that_fell_apart_comes_together_again() {
+fn partitioned_cluster_recovers_after_healing() {
     let directory = tempfile::tempdir().unwrap();
     let Some(agents) = Agents::start(5, directory.path()) else { return };
     write(&agents.all[3], "before");
-    // One server and one client on the smaller side.
+    // The smaller side has one server and one client agent.
     let (smaller, larger) = ([0, 4], [1, 2, 3]);
     let start = Instant::now();
     agents.net.cut_off(&smaller);
@@ -148,9 +149,9 @@ fn a_cluster_that_fell_apart_comes_together_again() {
     assert_eq!(agents.all[3].get("/v1/kv/smaller").status, 404, "what was refused has not happened");
 }
 
-/// Two datacenters of three servers and a client agent each, with a line of 100 ms there and back between them.
+/// Each of two datacenters has three servers and a client agent. The link between them has a round-trip time of 100 ms.
 #[test]
-fn datacenters_far_apart_work_together_and_survive_a_cut() {
+fn distant_datacenters_communicate_and_survive_a_partition() {
     const ONE_WAY: Duration = Duration::from_millis(50);
     if !require_program("vde_switch") || !require_program("wirefilter") {
         return;
@@ -190,14 +191,16 @@ fn datacenters_far_apart_work_together_and_survive_a_cut() {
         (here.ask("PUT", "/v1/kv/k?dc=dc1", b"x").status == 200).then_some(())
     });
     reads(there, "k", "dc1", "x");
+    // The requests so far needed a leader only in dc1.
+    here.wait_for_leader();
     assert_eq!(here.get("/v1/kv/k").status, 404, "it is not here");
 
     let index = here.get("/v1/kv/k?dc=dc1").index();
     let mut blocked = here.http();
     blocked.send("GET", &format!("/v1/kv/k?raw&dc=dc1&index={index}"), b"").unwrap();
     assert!(blocked.is_silent(Duration::from_secs(1)), "it waits for a change");
-    write(there, "k");
     let written = Instant::now();
+    write(there, "k");
     assert_eq!(blocked.read().unwrap().text(), "x");
     println!("a blocked query of the other datacenter woke {:?} after the write", written.elapsed());
     assert!(written.elapsed() >= ONE_WAY / 2, "the line is slow");
@@ -213,8 +216,8 @@ fn datacenters_far_apart_work_together_and_survive_a_cut() {
     write(there, "apart");
 
     net.cut_line(false);
-    let mended = Instant::now();
+    let healed = Instant::now();
     reads(here, "apart", "dc1", "x");
     reads(there, "apart", "dc0", "x");
-    println!("both reached each other {:?} after the cut was mended", mended.elapsed());
+    println!("both reached each other {:?} after the cut was mended", healed.elapsed());
 }

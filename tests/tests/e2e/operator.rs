@@ -1,4 +1,4 @@
-//! What operators do: snapshots, raft's members, settings, by HTTP and by the commands.
+//! Tests of operator tasks through the HTTP API and the CLI: snapshots, raft membership and autopilot settings.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -12,21 +12,21 @@ use lictor_tests::agent::Signal;
 use lictor_tests::{Agent, binary};
 use serde_json::{Value, json};
 
-/// An agent that takes writes.
+/// Starts a dev agent and waits until it accepts writes.
 fn dev() -> Agent {
     let agent = Agent::dev();
     agent.wait_for_catalog("");
     agent
 }
 
-/// A server that keeps its data, and takes writes.
+/// Starts a server with a data directory and waits until it accepts writes.
 fn server(directory: &Path) -> Agent {
     let agent = Agent::on(directory);
     agent.wait_for_leader();
     agent
 }
 
-/// All keys with all that belongs to them.
+/// Returns all keys with their values and metadata, as JSON text.
 fn dump(agent: &Agent) -> String {
     let answer = agent.get("/v1/kv/?recurse");
     assert!(matches!(answer.status, 200 | 404), "{answer:?}");
@@ -44,7 +44,7 @@ fn restore(agent: &Agent, archive: &[u8]) {
     assert_eq!((answer.status, answer.text()), (200, ""));
 }
 
-/// Runs a command for an agent: exit status, what it printed, and what it complained of.
+/// Runs a command against an agent. Returns the exit status, standard output and standard error.
 pub(crate) fn run(agent: &Agent, args: &[&str]) -> (i32, String, String) {
     let mut command = Command::new(binary::lictor());
     let output = command.args(args).env("CONSUL_HTTP_ADDR", agent.address().to_string()).output().unwrap();
@@ -79,7 +79,7 @@ fn a_snapshot_of_one_cluster_restores_another() {
         assert_eq!(two.get(&format!("/v1/kv/{gone}")).status, 404, "{gone}");
     }
 
-    // Indexes go on from the larger of both.
+    // Indexes continue from the higher of the two clusters' indexes.
     let after = two.get("/v1/kv/?recurse").index();
     two.put("/v1/kv/next", b"x");
     let next = two.get("/v1/kv/next").json()[0]["ModifyIndex"].as_u64().unwrap();
@@ -98,7 +98,7 @@ fn highest_index(dump: &str) -> u64 {
 }
 
 #[test]
-fn a_cluster_returns_to_its_own_snapshot_and_wakes_who_waits() {
+fn restoring_a_clusters_own_snapshot_wakes_blocking_queries() {
     let agent = dev();
     agent.put("/v1/kv/a", b"before");
     let archive = save(&agent);
@@ -145,7 +145,7 @@ fn a_damaged_archive_is_refused_and_changes_nothing() {
     for at in (12..archive.len()).step_by(archive.len() / 10) {
         let mut flipped = archive.clone();
         flipped[at] ^= 4;
-        // A few bits of a compressed stream mean nothing; all others count.
+        // Skip the few bits of a compressed stream that do not affect its contents.
         let mut same = Vec::new();
         if GzDecoder::new(&*flipped).read_to_end(&mut same).is_err() || same != tar {
             refuse(&flipped, "failed to ");
@@ -172,12 +172,12 @@ fn a_snapshot_of_fifty_mebibytes_takes_little_memory() {
     }
     let file = files.path().join("large.snap");
     let file = file.to_str().unwrap();
-    let before = most_memory(&one);
+    let before = peak_memory(&one);
     let (status, said, wrong) = run(&one, &["snapshot", "save", file]);
     assert_eq!(status, 0, "{wrong}");
     assert!(said.starts_with("Saved and verified snapshot to index "), "{said}");
     assert!(fs::metadata(file).unwrap().len() > 50 << 20);
-    let grown = most_memory(&one).saturating_sub(before);
+    let grown = peak_memory(&one).saturating_sub(before);
     assert!(grown < 25 << 20, "saving 50 MiB took {grown} bytes of memory");
 
     let two = server(second.path());
@@ -186,7 +186,7 @@ fn a_snapshot_of_fifty_mebibytes_takes_little_memory() {
     assert!(dump(&one) == dump(&two), "the dumps differ");
 }
 
-/// Bytes that cannot be compressed.
+/// Returns incompressible pseudorandom bytes.
 fn noise(seed: u64, length: usize) -> Vec<u8> {
     let mut state = seed;
     let mut next = || {
@@ -196,8 +196,8 @@ fn noise(seed: u64, length: usize) -> Vec<u8> {
     (0..length / 4).flat_map(|_| next().to_le_bytes()).collect()
 }
 
-/// The most memory that an agent ever had, in bytes.
-fn most_memory(agent: &Agent) -> u64 {
+/// Returns an agent's peak resident memory, in bytes.
+fn peak_memory(agent: &Agent) -> u64 {
     let status = fs::read_to_string(format!("/proc/{}/status", agent.id())).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
     line.trim().strip_suffix(" kB").unwrap().parse::<u64>().unwrap() << 10
@@ -231,7 +231,7 @@ fn the_commands_save_inspect_and_restore() {
     assert_eq!((status, &*wrong), (1, expected));
     assert_eq!(run(&agent, &["snapshot", "inspect", &path("bad.snap")]).0, 2);
 
-    // What was there stays if there is nothing better.
+    // A failed save must leave the existing file unchanged.
     let kept = fs::read(path("s.snap")).unwrap();
     let (status, _, wrong) = run(&agent, &["snapshot", "save", "-http-addr=127.0.0.1:1", &path("s.snap")]);
     assert!(status == 1 && wrong.contains("connection refused"), "{wrong}");
@@ -255,7 +255,7 @@ fn a_snapshot_is_restored_from_standard_input() {
 }
 
 #[test]
-fn raft_s_members_are_shown_and_cannot_be_lost_by_mistake() {
+fn raft_peers_are_listed_and_invalid_removals_are_rejected() {
     let agent = dev();
     let configuration = agent.get("/v1/operator/raft/configuration").json();
     let server = &configuration["Servers"][0];
@@ -293,7 +293,7 @@ fn raft_s_members_are_shown_and_cannot_be_lost_by_mistake() {
 }
 
 #[test]
-fn autopilot_is_set_and_tells_how_the_servers_are() {
+fn autopilot_is_configurable_and_reports_server_health() {
     let agent = dev();
     let target = "/v1/operator/autopilot/configuration";
     let defaults = agent.get(target).json();
@@ -329,7 +329,7 @@ fn autopilot_is_set_and_tells_how_the_servers_are() {
 }
 
 #[test]
-fn info_shows_what_the_agent_counts() {
+fn info_shows_the_agents_statistics() {
     let agent = dev();
     let (status, shown, _) = run(&agent, &["info"]);
     assert_eq!(status, 0);

@@ -1,4 +1,4 @@
-//! Paged listings and `lictor kv export`, also against the previous release.
+//! Tests of paginated listings and `lictor kv export`, including against the previous release.
 
 use lictor_tests::agent::server_options;
 use lictor_tests::cluster::{client, joining, server_of};
@@ -24,7 +24,7 @@ fn pages(agent: &Agent, listing: &str) -> Value {
 }
 
 #[test]
-fn pages_cover_a_listing_once() {
+fn pages_list_each_key_exactly_once() {
     let agent = dev();
     for key in ["p/a%26%2B%20", "p/b/1", "p/b/2", "p/c%FF", "p/d", "q"] {
         agent.put(&format!("/v1/kv/{key}"), b"x");
@@ -41,7 +41,7 @@ fn pages_cover_a_listing_once() {
 }
 
 #[test]
-fn unreadable_keys_neither_show_nor_end_a_listing() {
+fn unreadable_keys_are_hidden_and_do_not_end_a_listing() {
     let directory = tempfile::tempdir().unwrap();
     let config = json!({ "acl_datacenter": "dc1", "acl_default_policy": "deny", "acl_master_token": ROOT });
     let agent = Agent::start(&configured(directory.path(), server_options(directory.path()), &config));
@@ -101,7 +101,7 @@ fn an_export_reports_only_changes_under_its_prefix() {
 }
 
 #[test]
-fn an_older_server_gets_no_ttl_and_still_exports() {
+fn older_server_rejects_ttls_but_still_exports() {
     let directory = tempfile::tempdir().unwrap();
     let Some(released) = require("released-binaries", unpack(SECOND, directory.path())) else { return };
     let old = Agent::start_build(&released, &server_of(1, "old", directory.path()));

@@ -1,4 +1,4 @@
-//! An operator's mistakes at the start of a server are refused, and an abandoned restore has no effect.
+//! Tests that a server refuses to start after an operator's mistake, and that an abandoned restore has no effect.
 
 use std::fs;
 use std::io::Write as _;
@@ -19,7 +19,7 @@ fn refusal(directory: &Path, more: &[&str]) -> String {
 }
 
 #[test]
-fn max_protocol_below_the_one_in_force_is_refused() {
+fn max_protocol_below_the_active_version_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let agent = Agent::on(directory.path());
     until("the newest protocol is active", || agent.output().contains("is now active").then_some(()));
@@ -62,7 +62,7 @@ fn recovery_needs_the_servers_own_id_and_the_command_writes_it() {
 }
 
 #[test]
-fn abandoned_or_overtaken_restore_has_no_effect() {
+fn abandoned_or_superseded_restore_has_no_effect() {
     let agent = Agent::dev();
     agent.wait_for_leader();
     let saved = agent.get("/v1/snapshot");
@@ -70,7 +70,7 @@ fn abandoned_or_overtaken_restore_has_no_effect() {
     assert_eq!(agent.ask("PUT", &target, &saved.body).status, 200);
     agent.put("/v1/kv/after", b"1");
 
-    // The agent reads the request only after its client has gone.
+    // Pause the agent so that it reads the request only after the client has disconnected.
     agent.signal(Signal::STOP);
     let mut client = TcpStream::connect(agent.address()).unwrap();
     let head = format!("PUT /v1/snapshot HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", saved.body.len());

@@ -1,4 +1,4 @@
-//! Settings that change while an agent runs.
+//! Tests of reloading the configuration of a running agent.
 
 use std::fs;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use super::acl::{ROOT, ask, wait_for_tokens};
 use super::dns::{dig, port, register};
 
-/// An agent in development mode with one configuration file.
+/// A dev-mode agent with one configuration file.
 struct Configured {
     agent: Agent,
     file: PathBuf,
@@ -39,7 +39,7 @@ impl Configured {
 }
 
 #[test]
-fn reload_changes_tokens_and_names_what_needs_a_restart() {
+fn reload_changes_tokens_and_lists_settings_that_need_a_restart() {
     let config = |policy: &str, default: &str| {
         let tokens = json!({ "initial_management": ROOT, "default": default });
         json!({ "acl": { "enabled": true, "default_policy": policy, "tokens": tokens } })

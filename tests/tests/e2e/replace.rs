@@ -1,4 +1,4 @@
-//! All servers of a cluster are replaced, one after the other, while clients go on writing.
+//! Tests that replace or restart all servers of a cluster one at a time while clients keep writing.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,19 +11,19 @@ use lictor_tests::cluster::{client, joining, server_of, status, wait_for_members
 use lictor_tests::load::{Load, Written};
 use lictor_tests::{Agent, binary, until};
 
-/// How a server is told to leave for good.
+/// A way to make a server leave the cluster permanently.
 #[derive(Clone, Copy, Debug)]
-enum Farewell {
-    /// By the system that runs it, as its configuration has it leave then.
+enum LeaveMethod {
+    /// `SIGTERM`, with `leave_on_terminate` enabled.
     Terminate,
-    /// By the command.
+    /// The `lictor leave` command.
     Command,
-    /// By HTTP.
+    /// A request to `/v1/agent/leave`.
     Http,
 }
 
-impl Farewell {
-    fn say(self, server: Agent) {
+impl LeaveMethod {
+    fn apply(self, server: Agent) {
         match self {
             Self::Terminate => server.signal(Signal::TERM),
             Self::Command => {
@@ -37,7 +37,7 @@ impl Farewell {
     }
 }
 
-/// A server that is to have two others, and leaves when it is told to end.
+/// Returns the options for one of three servers, with `leave_on_terminate` enabled.
 fn server(name: &str, directory: &Path) -> Vec<String> {
     let file = directory.join("leave.json");
     fs::write(&file, r#"{"leave_on_terminate": true}"#).unwrap();
@@ -62,15 +62,20 @@ fn every_server_is_replaced_and_no_write_is_lost() {
     client.put("/v1/operator/autopilot/configuration", br#"{"ServerStabilizationTime": "1s"}"#);
 
     let load = Load::start(&client);
-    let steps = [("new0", Farewell::Terminate), ("new1", Farewell::Command), ("new2", Farewell::Http)];
-    for (number, (name, farewell)) in steps.into_iter().enumerate() {
+    let steps = [("new0", LeaveMethod::Terminate), ("new1", LeaveMethod::Command), ("new2", LeaveMethod::Http)];
+    for (number, (name, method)) in steps.into_iter().enumerate() {
         servers.push(Agent::start(&joining(server(name, directory), &client)));
         wait_for_voters(&client, &servers.iter().collect::<Vec<_>>());
-        farewell.say(servers.remove(0));
+        method.apply(servers.remove(0));
         wait_for_voters(&client, &servers.iter().collect::<Vec<_>>());
         let old = format!("old{number}");
         until("the others know that it left", || (status(&client, &old) == Some("left")).then_some(()));
     }
+    // A slow machine needs more time for enough writes. The margin allows for writes that were not acknowledged.
+    until("enough keys are written", || {
+        let keys = client.get("/v1/kv/load/?keys");
+        (keys.status == 200 && keys.json().as_array()?.len() > 120).then_some(())
+    });
     let written = load.stop();
 
     let number = written.acknowledged.len();
@@ -80,13 +85,13 @@ fn every_server_is_replaced_and_no_write_is_lost() {
     );
     assert!(number > 100, "{number} writes are no load");
     for agent in servers.iter().chain([&client]) {
-        nothing_is_missing(agent, &written);
+        assert_no_write_lost(agent, &written);
     }
     assert!(written.longest_pause < Duration::from_secs(3), "{:?}", written.longest_pause);
 }
 
 #[test]
-fn servers_are_restarted_one_by_one_and_writes_go_on() {
+fn writes_continue_during_a_rolling_restart() {
     let directory = tempfile::tempdir().unwrap();
     let options = |name: &str| server_of(3, name, directory.path());
     let mut servers = vec![Agent::start(&options("s0"))];
@@ -113,14 +118,15 @@ fn servers_are_restarted_one_by_one_and_writes_go_on() {
         written.longest_pause
     );
     for agent in servers.iter().chain([&client]) {
-        nothing_is_missing(agent, &written);
+        assert_no_write_lost(agent, &written);
     }
-    // What was on its way to a server that ended is missed only after half a second. No election is waited for.
+    // A request in flight to a stopped server takes half a second to time out. Clients must not have to wait for an
+    // election.
     assert!(written.longest_pause < Duration::from_secs(2), "{:?}", written.longest_pause);
 }
 
-/// Looks for every acknowledged write, with its value.
-fn nothing_is_missing(agent: &Agent, written: &Written) {
+/// Asserts that every acknowledged write exists, and checks a sample of the values.
+fn assert_no_write_lost(agent: &Agent, written: &Written) {
     let listed = agent.get("/v1/kv/load/?keys&consistent").json();
     let there: BTreeSet<_> = listed.as_array().unwrap().iter().map(|key| key.as_str().unwrap()).collect();
     let missing: Vec<_> = written.acknowledged.iter().filter(|n| !there.contains(&*format!("load/{n}"))).collect();

@@ -1,5 +1,6 @@
-//! DNS as programs see it: by the C library, and by resolvers that ask label by label (RFC 9156) and believe what they are told of names
-//! above others. All run in a network of their own without a way out. Debian: `dnsmasq-base`, `unbound`, `bind9`, `bind9-dnsutils`.
+//! Tests DNS lookups through the C library and through real resolvers. Some of these resolvers use QNAME minimization
+//! (RFC 9156) and assume that nothing exists below a nonexistent name. Everything runs in an isolated network
+//! namespace. On Debian, the tests need `dnsmasq-base`, `unbound`, `bind9` and `bind9-dnsutils`.
 
 use std::fs;
 use std::path::Path;
@@ -11,11 +12,12 @@ use serde_json::json;
 
 use super::dns::register;
 
-/// Addresses of the resolvers. BIND serves only addresses that an interface has.
+/// The addresses of unbound and dnsmasq. BIND uses the node's address instead, because BIND listens only on addresses
+/// that are assigned to an interface.
 const UNBOUND: &str = "127.0.0.2";
 const DNSMASQ: &str = "127.0.0.3";
 
-/// Names, and the address behind each.
+/// The names to look up, each with its expected address.
 const NAMES: [(&str, &str); 9] = [
     ("web.service.consul", "10.1.0.2"),
     ("v1.2.tagged.service.consul", "10.2.0.1"),
@@ -28,7 +30,7 @@ const NAMES: [(&str, &str); 9] = [
     ("web.service.svc.example", "10.1.0.2"),
 ];
 
-/// Starts unbound as docs/guide/dns.md configures it, and as strict as it can be.
+/// Starts unbound with the configuration from `docs/guide/dns.md` and its strictest settings.
 fn unbound(namespace: &Namespace, directory: &Path) -> Process {
     let folder = directory.display();
     let stubs = ["consul", "svc.example"].map(|zone| {
@@ -47,7 +49,7 @@ fn unbound(namespace: &Namespace, directory: &Path) -> Process {
     Process::run(command)
 }
 
-/// Starts BIND with a root zone of its own, which delegates the cluster's domains.
+/// Starts BIND with a private root zone that delegates the cluster's domains.
 fn bind(namespace: &Namespace, directory: &Path) -> Process {
     let (folder, address) = (directory.display(), Net::address(0));
     let zone = "$TTL 60\n. SOA ns. admin. 1 60 60 60 60\n. NS ns.\nns. A 127.0.0.9\nconsul. NS ns.consul.\nns.consul. A 127.0.0.1\n\
@@ -86,11 +88,11 @@ fn dig(namespace: &Namespace, resolver: &str, arguments: &[&str]) -> String {
     String::from_utf8(command.output().unwrap().stdout).unwrap()
 }
 
-/// Returns the first address that the C library finds with the agent as the only name server.
+/// Returns the first address that the C library finds when the agent is the only name server.
 fn looked_up(namespace: &Namespace, directory: &Path, name: &str) -> String {
     let file = directory.join("resolv.conf");
     fs::write(&file, "nameserver 127.0.0.1\n").unwrap();
-    // The mount is seen by this command alone.
+    // The bind mount is visible only to this command.
     let script = "mount --bind \"$0\" /etc/resolv.conf && getent ahostsv4 \"$1\"";
     let output = namespace.command("sh").args(["-c", script]).arg(file).arg(name).output().unwrap();
     let found = String::from_utf8(output.stdout).unwrap();
@@ -98,7 +100,7 @@ fn looked_up(namespace: &Namespace, directory: &Path, name: &str) -> String {
 }
 
 #[test]
-fn programs_find_names_by_any_resolver() {
+fn names_resolve_through_every_resolver() {
     let Some(net) = Net::require(1) else { return };
     if !require_program("dig") {
         return;

@@ -1,4 +1,4 @@
-//! A rolling restart of the servers, as the clients of the other agents see it.
+//! Tests that a rolling restart of the servers causes no errors for requests to client agents.
 
 use lictor_tests::agent::Signal;
 use lictor_tests::cluster::{client, joining, own_address, server_of, wait_for_voters};
@@ -33,7 +33,7 @@ fn rolling_restart_causes_no_errors_at_client_agents() {
         options.extend([format!("-server-port={port}"), format!("-serf-lan-port={}", server.gossip().port())]);
         server.end(Signal::TERM);
         servers.insert(at, Agent::start(&joining(options.clone(), &busy)));
-        // The write shows that the server is back, which the health report may not have noticed yet.
+        // Use a write to confirm that the server is back, because the health report may still be out of date.
         idle.put("/v1/kv/idle", &[b'0' + at as u8]);
         until("the server has caught up", || {
             (servers[at].get("/v1/kv/idle?raw&stale").text() == at.to_string()).then_some(())

@@ -1,4 +1,5 @@
-//! Property test: every writable object comes back as it was sent. Tools such as Terraform depend on that.
+//! Property tests that every writable object is read back exactly as it was written. Tools such as Terraform depend on
+//! this.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -11,7 +12,7 @@ use super::ui::GUARDED;
 
 const ROUNDS: u64 = 20;
 
-/// Draws the fields of objects from a seed.
+/// A seeded generator of random field values.
 struct Draw(Rng);
 
 impl Draw {
@@ -36,7 +37,7 @@ impl Draw {
         self.of("aZ9 <&\"\\\n/é世", 8)
     }
 
-    /// Returns a UUID with letters in both cases.
+    /// Returns a UUID in mixed case.
     fn uuid(&mut self) -> String {
         [8, 4, 4, 4, 12].map(|length| self.of("123456789abcdefABCDEF", length)).join("-")
     }
@@ -58,7 +59,7 @@ impl Draw {
         format!("{}s", 10 + self.number(50))
     }
 
-    /// Returns a time a few hours from now, in any zone.
+    /// Returns a timestamp a few hours in the future, in a random time zone.
     fn expiry(&mut self) -> String {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
         let (zone, ahead) = [("Z", 0), ("+02:00", 7200), ("-09:30", -34_200), ("+00:00", 0)][self.number(4) as usize];
@@ -73,7 +74,7 @@ impl Draw {
         object["NodeIdentities"] = self.list(|draw| json!({ "NodeName": draw.name(), "Datacenter": draw.name() }));
     }
 
-    /// Returns the fields that a service has at an agent and in the catalog.
+    /// Returns the service fields that the agent API and the catalog API have in common.
     fn service(&mut self) -> Value {
         json!({
             "ID": self.name(), "Tags": self.names(), "Address": "10.0.0.9", "Port": 1 + self.number(65_535), "Meta": self.meta(),
@@ -83,7 +84,7 @@ impl Draw {
     }
 }
 
-/// Asserts that `found` has every field of `sent` with the same value, and lists in the same order.
+/// Asserts that `found` has every field of `sent` with the same value, and that lists have the same order.
 fn assert_contains(found: &Value, sent: &Value, path: &str) {
     match (found, sent) {
         (Value::Object(_), Value::Object(fields)) => {
@@ -119,7 +120,7 @@ impl Api {
         self.call("GET", path, &Value::Null)
     }
 
-    /// Creates a token, policy or role, reads it, and writes back what it has read. Returns its ID.
+    /// Creates a token, policy or role, reads it, writes it back, and checks each response. Returns its ID.
     fn acl_record(&self, kind: &str, id_field: &str, sent: &Value) -> String {
         let created = self.put(&format!("acl/{kind}"), sent);
         let id = created[id_field].as_str().unwrap();

@@ -1,4 +1,4 @@
-//! The commands and configuration files of `docs/guide/security.md`, as they stand there.
+//! Runs the commands and configuration files of `docs/guide/security.md` as they appear on the page.
 
 use std::fs;
 use std::path::Path;
@@ -9,7 +9,7 @@ use lictor_tests::{binary, require_program, until};
 
 const PAGE: &str = include_str!("../../../docs/guide/security.md");
 
-/// Returns the code blocks of a language in a section.
+/// Returns the code blocks in `section` of `page` that are tagged with `language`.
 pub(super) fn blocks(page: &'static str, section: &str, language: &str) -> Vec<&'static str> {
     let (_, rest) = page.split_once(&format!("\n## {section}\n")).unwrap_or_else(|| panic!("no section {section}"));
     let section = rest.split("\n## ").next().unwrap();

@@ -1,4 +1,4 @@
-//! Settings that limit or restrict requests, and syslog.
+//! Tests of the settings that limit or restrict requests, and of logging to syslog.
 
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
@@ -38,7 +38,7 @@ fn reload(agent: &Agent, directory: &Path, node: &str, config: &Value) -> Answer
     agent.ask("PUT", "/v1/agent/reload", b"")
 }
 
-/// Returns what `lictor validate` prints about a configuration, and whether it is valid.
+/// Runs `lictor validate` on a configuration. Returns whether it is valid, and the command's output.
 fn validate(mut config: Value) -> (bool, String) {
     let directory = tempfile::tempdir().unwrap();
     config["data_dir"] = json!(directory.path());
@@ -47,7 +47,7 @@ fn validate(mut config: Value) -> (bool, String) {
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
-/// Returns the error output of `lictor status`, which must fail to determine the health.
+/// Runs `lictor status`, asserts that it cannot determine the cluster's health, and returns its standard error.
 fn status_error(agent: &Agent) -> String {
     let address = format!("-http-addr={}", agent.address());
     let output = Command::new(binary::lictor()).args(["status", &address]).output().unwrap();
@@ -116,11 +116,13 @@ fn transactions_have_128_operations_and_a_configurable_size() {
 }
 
 #[test]
-fn blocked_endpoints_are_blocked_however_they_are_reached() {
+fn blocked_endpoints_cannot_be_reached_indirectly() {
     let directory = tempfile::tempdir().unwrap();
     let blocked = ["/v1/kv/secret", "/v1/agent/monitor", "/v1/event", "/v1/status/peers"];
     let config = json!({ "http_config": { "block_endpoints": blocked }, "disable_remote_exec": false });
     let agent = server(directory.path(), &config, &[]);
+    // The page of the server's node exists only after the leader has registered the node.
+    agent.wait_for_catalog("");
     for (method, target) in [
         ("GET", "/v1/kv/secret"),
         ("PUT", "/v1/kv/secrets/a?cas=0"),
@@ -153,7 +155,7 @@ fn blocked_endpoints_are_blocked_however_they_are_reached() {
 }
 
 #[test]
-fn only_listed_networks_write() {
+fn only_listed_networks_may_write() {
     let directory = tempfile::tempdir().unwrap();
     let config = json!({ "http_config": { "allow_write_http_from": ["192.0.2.0/24"] } });
     let agent = server(directory.path(), &config, &[]);
@@ -225,7 +227,7 @@ fn syslog_gets_the_log_and_never_blocks_the_agent() {
     until("the missing daemon is reported", || agent.output().contains("cannot send the log to syslog").then_some(()));
     assert_eq!(agent.get("/v1/agent/self").json()["Config"]["EnableSyslog"], true);
 
-    // Each request is logged, and nobody reads, so the socket's queue fills up.
+    // Each request is logged and the socket is not read, so its queue fills up.
     let daemon = UnixDatagram::bind(&path).unwrap();
     let mut http = agent.http();
     for _ in 0..1000 {

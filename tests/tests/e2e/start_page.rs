@@ -1,4 +1,4 @@
-//! The commands of `docs/start.md`, in one shell, and what the page says that they print.
+//! Runs the commands of `docs/start.md` in one shell, and checks that they print what the page shows.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -13,13 +13,14 @@ use rustix::process::{Pid, kill_process_group};
 
 const PAGE: &str = include_str!("../../../docs/start.md");
 
-/// Programs that the page uses and a machine may lack.
+/// Programs that the page uses and that may not be installed.
 const TOOLS: [&str; 4] = ["curl", "dig", "jq", "python3"];
 
-/// What the shell prints after each command, before its status.
+/// The marker that the shell prints after each command, followed by the exit status.
 const END: char = '\x1e';
 
-/// A shell that keeps its variables and background jobs from one command to the next. All end when it is dropped.
+/// A shell that keeps its variables and background jobs between commands. Dropping it kills the shell and all of its
+/// jobs.
 pub(super) struct Shell {
     bash: Child,
     output: PathBuf,
@@ -36,7 +37,8 @@ impl Shell {
         Self { bash: command.spawn().unwrap(), output }
     }
 
-    /// Returns what was printed from a place on, without the marks between commands.
+    /// Returns the output after byte offset `from`, with the end markers removed. Also returns the number of end
+    /// markers, which is the number of finished commands.
     pub(super) fn printed(&self, from: usize) -> (String, usize) {
         let output = fs::read(&self.output).unwrap();
         let output = String::from_utf8_lossy(&output[from..]);
@@ -46,7 +48,8 @@ impl Shell {
         (pieces.filter_map(|piece| piece.split_once('\n')).fold(first, |text, (_, more)| text + "\n" + more), ended)
     }
 
-    /// Runs a command to its end, or starts it in the background. Returns the place from which on it prints.
+    /// Runs a command, and waits until the command has finished or is running in the background. Returns the offset at
+    /// which the command's output starts.
     pub(super) fn run(&mut self, command: &str) -> usize {
         let from = fs::metadata(&self.output).unwrap().len().try_into().unwrap();
         let stdin = self.bash.stdin.as_mut().unwrap();
@@ -58,7 +61,7 @@ impl Shell {
 
 impl Drop for Shell {
     fn drop(&mut self) {
-        // It is gone if it has ended by itself.
+        // The kill fails if the shell has already exited.
         let _ = kill_process_group(Pid::from_child(&self.bash), Signal::KILL);
         let _ = self.bash.wait();
         if std::thread::panicking() {
@@ -67,13 +70,13 @@ impl Drop for Shell {
     }
 }
 
-/// Returns the commands of a section, each with what it prints.
+/// Returns the commands of a section, each with its expected output.
 fn steps(section: &str) -> Vec<(String, String)> {
     let blocks = section.split("\n```console\n").skip(1).map(|rest| rest.split_once("\n```").unwrap().0);
     let steps = blocks.flat_map(|block| block.strip_prefix("$ ").unwrap().split("\n$ "));
     steps
         .map(|step| {
-            // A command goes on while a quote is open.
+            // A command continues on the next line while a quote is open.
             let lines: Vec<&str> = step.lines().collect();
             let ends =
                 (1..=lines.len()).find(|end| lines[..*end].join("\n").matches('\'').count().is_multiple_of(2)).unwrap();
@@ -82,27 +85,36 @@ fn steps(section: &str) -> Vec<(String, String)> {
         .collect()
 }
 
-/// Returns the lines in an order that does not depend on which of two programs was faster.
+/// Returns the non-empty lines in sorted order, so that the result does not depend on which of two programs printed
+/// first.
 fn sorted(text: &str) -> Vec<&str> {
     let mut lines: Vec<&str> = text.lines().filter(|line| !line.is_empty()).collect();
     lines.sort_unstable();
     lines
 }
 
+/// Returns a free port below the ephemeral range, so that the kernel cannot assign the port to another test's socket.
+/// The search starts at an offset that depends on the process ID, which keeps concurrent test runs apart.
+fn unused_port() -> u16 {
+    let first = 20_000 + u16::try_from(std::process::id() % 10_000).unwrap();
+    (first..32_768).find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).unwrap()
+}
+
 #[test]
-fn commands_of_the_first_page_print_what_it_says() {
+fn start_page_commands_print_the_documented_output() {
     let directory = tempfile::tempdir().unwrap();
     let (_, start) = PAGE.split_once("\n```sh\nlictor agent ").unwrap();
     let options = start.split_once("\n```").unwrap().0.split(' ').chain(["-dns-port=0"]);
     let agent = Agent::start(&options.collect::<Vec<_>>());
-    agent.wait_for_leader();
+    agent.wait_for_catalog("");
     let output = agent.output();
     let dns = output.split_once("DNS: ").unwrap().1.split(')').next().unwrap();
-    let web = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string();
+    let web = unused_port().to_string();
+    // Replace the web server's port first, because the agent's ports may contain the same digits.
     let page = PAGE
+        .replace("8080", &web)
         .replace("localhost:8500", &agent.address().to_string())
-        .replace("-p 8600", &format!("-p {dns}"))
-        .replace("8080", &web);
+        .replace("-p 8600", &format!("-p {dns}"));
 
     let mut shell = Shell::start(directory.path());
     shell.run(&format!("export CONSUL_HTTP_ADDR={}", agent.address()));
@@ -122,7 +134,8 @@ fn commands_of_the_first_page_print_what_it_says() {
                 if sorted(&shell.printed(from).0) == sorted(&promise) {
                     return Some(());
                 }
-                // The answer to a question may change; what a job in the background prints may come later.
+                // If the command is a query, repeat it, because its answer may change. For other commands, just wait,
+                // because a background job may print later.
                 if is_question {
                     from = shell.run(&command);
                 }

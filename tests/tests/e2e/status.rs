@@ -1,4 +1,4 @@
-//! `lictor status` on a cluster that loses one server after the other.
+//! Tests of `lictor status`, including on a cluster that loses its servers one at a time.
 
 use std::process::Command;
 
@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::acl::configured;
 
-/// Runs the command, and returns its exit status and all that it prints.
+/// Runs `lictor status`, and returns its exit status and its combined output.
 fn status(address: &str, token: &str) -> (Option<i32>, String) {
     let options = [format!("-http-addr={address}"), format!("-token={token}")];
     let output = Command::new(binary::lictor()).arg("status").args(options).output().unwrap();
@@ -29,7 +29,7 @@ fn wait_for(agent: &Agent, token: &str, code: i32, texts: &[&str]) {
 }
 
 #[test]
-fn critical_node_takes_its_services_with_it() {
+fn critical_node_makes_its_services_critical() {
     let agent = Agent::dev();
     agent.wait_for_leader();
     let node = r#"{"Node": "far away", "Address": "192.0.2.1", "Service": {"Service": "db"},
@@ -44,7 +44,7 @@ fn critical_node_takes_its_services_with_it() {
 }
 
 #[test]
-fn exit_status_follows_the_servers() {
+fn exit_status_reflects_server_health() {
     let directory = tempfile::tempdir().unwrap();
     let first = Agent::start(&server_of(3, "s1", directory.path()));
     wait_for(&first, "", 2, &["dc1: NO LEADER", "has not joined a cluster yet"]);
@@ -77,7 +77,7 @@ fn exit_status_follows_the_servers() {
 }
 
 #[test]
-fn health_that_cannot_be_learnt_is_unknown() {
+fn health_is_unknown_if_it_cannot_be_read() {
     let directory = tempfile::tempdir().unwrap();
     let (code, said) = status(&format!("unix://{}/none", directory.path().display()), "");
     assert!(code == Some(3) && said.contains("Error connecting to Lictor agent"), "{said}");

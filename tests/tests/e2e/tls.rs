@@ -1,4 +1,4 @@
-//! Certificates by `lictor tls`, HTTPS and unix sockets for the API, and mutual TLS between agents.
+//! Tests of certificate creation with `lictor tls`, the API over HTTPS and Unix sockets, and mutual TLS between agents.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -9,7 +9,7 @@ use lictor_tests::agent::{Process, Signal};
 use lictor_tests::{Agent, binary, cluster, until};
 use serde_json::{Value, json};
 
-/// Directory with an authority, and files that it signed.
+/// A temporary directory with a certificate authority and the certificates that it has signed.
 pub(super) struct Authority(tempfile::TempDir);
 
 impl Authority {
@@ -33,7 +33,8 @@ impl Authority {
         self.path(name).display().to_string()
     }
 
-    /// Writes a configuration file with the files of an agent's certificate, and returns the option for it.
+    /// Writes a configuration file that uses `certificate` and adds `settings`. Returns the `-config-file` option for
+    /// it.
     pub(super) fn config(&self, name: &str, certificate: &str, settings: &Value) -> String {
         let mut config = json!({
             "ca_file": self.text("consul-agent-ca.pem"),
@@ -52,7 +53,7 @@ pub(super) fn https_port(agent: &Agent) -> u16 {
     rest.split([',', ')']).next().unwrap().parse().unwrap()
 }
 
-/// Runs a command with an address of the agent, and nothing else of the environment.
+/// Returns a `lictor` command whose environment contains only the agent's address.
 pub(super) fn lictor(address: &str, args: &[&str]) -> Command {
     let mut command = Command::new(binary::lictor());
     command.env_clear().env("CONSUL_HTTP_ADDR", address).args(args);
@@ -64,7 +65,7 @@ pub(super) fn told(output: &Output) -> String {
 }
 
 #[test]
-fn two_commands_make_certificates_and_replace_none() {
+fn tls_commands_create_certificates_and_never_overwrite_them() {
     let authority = Authority::new();
     let mode = |name: &str| fs::metadata(authority.path(name)).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode("consul-agent-ca-key.pem"), 0o600);
@@ -90,7 +91,7 @@ fn two_commands_make_certificates_and_replace_none() {
 }
 
 #[test]
-fn https_serves_those_who_verify_it_and_tells_others_why_not() {
+fn https_serves_verifying_clients_and_explains_failures() {
     let (authority, other) = (Authority::new(), Authority::new());
     authority.run(&["cert", "create", "-server"]);
     let config = authority.config("agent.json", "dc1-server-consul-0", &json!({ "ports": { "https": 0 } }));
@@ -129,7 +130,7 @@ fn https_serves_those_who_verify_it_and_tells_others_why_not() {
 }
 
 #[test]
-fn clients_need_a_certificate_if_it_is_verified() {
+fn verify_incoming_https_requires_a_client_certificate() {
     let (authority, other) = (Authority::new(), Authority::new());
     authority.run(&["cert", "create", "-server"]);
     authority.run(&["cert", "create", "-cli"]);
@@ -181,7 +182,8 @@ fn certificates_are_reloaded_without_dropping_connections() {
     let is_accepted = |authority| trusting(authority, &["info"]).output().unwrap().status.success();
     assert!(is_accepted(&old) && !is_accepted(&new));
     let monitor = Process::run(trusting(&old, &["monitor"]));
-    // Until the connection is there, each failed one makes a line.
+    // Each failed handshake logs a line. Keep causing failed handshakes until the monitor is connected and shows such a
+    // line.
     until("the log is followed", || {
         let _ = is_accepted(&new);
         monitor.output().contains("http: refused a connection").then_some(())
@@ -193,7 +195,7 @@ fn certificates_are_reloaded_without_dropping_connections() {
     until("the new certificate is used", || is_accepted(&new).then_some(()));
     until("the old connection goes on", || monitor.output().contains("configuration reloaded").then_some(()));
 
-    // A damaged file changes nothing.
+    // Reloading a damaged file keeps the current certificate.
     fs::write(old.path("dc1-server-consul-0.pem"), "-----BEGIN CERTIFICATE-----\n").unwrap();
     agent.signal(Signal::HUP);
     let why = "dc1-server-consul-0.pem: the file is incomplete";
@@ -224,7 +226,7 @@ fn unix_sockets_serve_the_api_and_are_removed_at_the_end() {
     assert_eq!(second.wait().code(), Some(1));
     assert!(second.output().contains("another process is listening on this socket"), "{}", second.output());
 
-    // What a killed agent leaves behind does not hinder the next one.
+    // A stale socket from a killed agent does not prevent the next agent from starting.
     agent.end(Signal::KILL);
     assert!(socket.exists());
     let gone = told(&lictor(&address, &["info"]).output().unwrap());
@@ -234,7 +236,7 @@ fn unix_sockets_serve_the_api_and_are_removed_at_the_end() {
 }
 
 #[test]
-fn https_may_have_a_certificate_of_another_authority() {
+fn https_may_use_a_certificate_from_another_ca() {
     let (agents, web) = (Authority::new(), Authority::new());
     for authority in [&agents, &web] {
         authority.run(&["cert", "create", "-server"]);
@@ -255,7 +257,7 @@ fn https_may_have_a_certificate_of_another_authority() {
 }
 
 #[test]
-fn settings_that_promise_too_much_prevent_the_start() {
+fn invalid_tls_settings_prevent_startup() {
     let directory = tempfile::tempdir().unwrap();
     let started = |settings: Value| {
         let config = directory.path().join("agent.json");
@@ -276,7 +278,7 @@ fn settings_that_promise_too_much_prevent_the_start() {
     }
 }
 
-/// Options of a member of the cluster with mutual TLS.
+/// Returns the options for a server or client agent that uses the TLS configuration `config`.
 fn member(name: &str, directory: &Path, config: &str, server: bool) -> Vec<String> {
     let mut options = if server { cluster::server_of(2, name, directory) } else { cluster::client(name, directory) };
     options.push(config.to_owned());
@@ -304,17 +306,18 @@ fn agents_with_certificates_form_a_cluster_and_others_are_refused() {
     let shown = &client.get("/v1/agent/self").json()["Config"];
     assert_eq!((&shown["VerifyIncoming"], &shown["VerifyOutgoing"]), (&json!(true), &json!(true)));
 
-    // This agent knows the members by gossip, which TLS does not cover. Nothing else is open to it.
-    let stranger = cluster::joining(cluster::client("x", directory.path()), &first);
-    let stranger = Agent::start(&stranger);
-    cluster::wait_for_members(&stranger, &["s1", "s2", "c1"]);
-    assert_ne!(stranger.get("/v1/kv/a").status, 200);
+    // An agent without a certificate learns the members through gossip, which TLS does not cover. All of its other
+    // requests are rejected.
+    let outsider = cluster::joining(cluster::client("x", directory.path()), &first);
+    let outsider = Agent::start(&outsider);
+    cluster::wait_for_members(&outsider, &["s1", "s2", "c1"]);
+    assert_ne!(outsider.get("/v1/kv/a").status, 200);
     until("the stranger is refused", || {
         let told = |agent: &Agent| agent.output().contains("TLS, which verify_incoming requires");
         (told(&first) || told(&second)).then_some(())
     });
     let why = "the peer requires authentication: set encrypt (the gossip key) or verify_outgoing (TLS)";
-    until(why, || stranger.output().contains(why).then_some(()));
+    until(why, || outsider.output().contains(why).then_some(()));
 }
 
 #[test]

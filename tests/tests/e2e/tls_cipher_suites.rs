@@ -1,4 +1,4 @@
-//! `tls_cipher_suites`.
+//! Tests of the `tls_cipher_suites` setting.
 
 use std::process::{Command, Stdio};
 
@@ -80,7 +80,7 @@ fn agents_need_a_suite_in_common() {
 }
 
 #[test]
-fn unusable_lists_prevent_the_start() {
+fn unusable_lists_prevent_startup() {
     for (list, why) in [
         ("TLS_RSA_WITH_AES_128_CBC_SHA", "none of the listed cipher suites is supported: add one of TLS_"),
         ("TLS_AES_128_GCM_SHA256,AES256", "\"AES256\" is not a known cipher suite"),

@@ -1,4 +1,4 @@
-//! The web UI as its requests see it, without a browser.
+//! Tests of the web UI with plain HTTP requests, without a browser.
 
 use std::time::Duration;
 
@@ -9,20 +9,20 @@ use serde_json::{Value, json};
 
 pub(crate) const ROOT: &str = "5e1f5e1f-0000-4000-8000-000000000001";
 
-/// The option that denies everything to those without a token.
+/// The option that enables ACLs with a default policy of deny.
 pub(crate) const GUARDED: &str = r#"-hcl=acl { enabled = true default_policy = "deny" tokens { initial_management = "5e1f5e1f-0000-4000-8000-000000000001" } }"#;
 
-/// A name that is HTML, and a path as well.
+/// A name that attempts both HTML injection and path traversal.
 pub(crate) const HOSTILE: &str = "\"><img src=x onerror=alert(1)>/../<script>alert(2)</script>";
 
-/// Writes with the management token, which an agent without access control ignores.
+/// Sends a write with the management token. An agent without access control ignores the token.
 pub(crate) fn write(agent: &Agent, path: &str, body: &Value) -> Value {
     let answer = agent.ask("PUT", &format!("{path}?token={ROOT}"), body.to_string().as_bytes());
     assert_eq!(answer.status, 200, "{path}: {}", answer.text());
     answer.json()
 }
 
-/// Registers an instance on a node without an agent. It has a check unless `status` is empty.
+/// Registers an instance on a node without an agent. The instance has a check unless `status` is empty.
 pub(crate) fn register(agent: &Agent, service: &str, node: &str, status: &str, output: &str) {
     let id = format!("{service}-{node}");
     let check = json!({ "CheckID": id, "Name": "ready", "ServiceID": id, "Status": status, "Output": output });
@@ -35,7 +35,7 @@ pub(crate) fn register(agent: &Agent, service: &str, node: &str, status: &str, o
     write(agent, "/v1/catalog/register", &body);
 }
 
-/// Gives a [`GUARDED`] agent things that are public and things that are classified. Returns a token that reads the former.
+/// Fills a [`GUARDED`] agent with public and classified data. Returns a token that can read only the public data.
 pub(crate) fn guard(agent: &Agent) -> Value {
     until("the token is valid", || (agent.get(&format!("/v1/acl/tokens?token={ROOT}")).status == 200).then_some(()));
     register(agent, "web", "c1", "passing", "");
@@ -51,7 +51,7 @@ pub(crate) fn guard(agent: &Agent) -> Value {
     write(agent, "/v1/acl/token", &json!({ "Description": "on call", "Roles": [{ "Name": "support" }] }))
 }
 
-/// Sends a request with further header lines.
+/// Sends a request with additional header lines.
 fn send(agent: &Agent, request: &str, headers: &[&str], body: &str) -> Http {
     let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
     let head = format!("{request} HTTP/1.1\r\nHost: {}\r\n{headers}Content-Length: {}", agent.address(), body.len());
@@ -71,7 +71,7 @@ fn dev() -> Agent {
 }
 
 #[test]
-fn ui_is_served_only_where_it_is_asked_for() {
+fn ui_is_served_only_when_enabled() {
     let directory = tempfile::tempdir().unwrap();
     let server =
         |name: &str, option: &str| [server_options(&directory.path().join(name)), vec![option.to_owned()]].concat();
@@ -92,7 +92,7 @@ fn ui_is_served_only_where_it_is_asked_for() {
 }
 
 #[test]
-fn pages_have_nothing_that_the_token_may_not_read() {
+fn pages_show_only_data_that_the_token_may_read() {
     let agent = Agent::start(&["-dev", "-node=classified-server", GUARDED]);
     let token = guard(&agent);
     let secret = token["SecretID"].as_str().unwrap();
@@ -156,7 +156,7 @@ fn other_sites_can_link_to_pages_and_do_nothing_else() {
 }
 
 #[test]
-fn forms_change_only_what_their_user_has_seen() {
+fn forms_reject_stale_and_invalid_submissions() {
     let agent = dev();
     agent.put("/v1/kv/a", b"theirs");
     for (page, form, status) in [
@@ -174,7 +174,7 @@ fn forms_change_only_what_their_user_has_seen() {
     let refused = ask(&agent, "POST /ui/dc1/kv/", &[], &large);
     assert!(refused.status == 413 && refused.text().contains(&"x".repeat(600 << 10)), "the draft is lost");
 
-    // No URL of the API leads to this key.
+    // This key cannot be addressed by any API URL.
     let odd = ask(&agent, "POST /ui/dc1/kv/", &[], "key=b//../c&index=0&flags=0&crlf=0&value=odd");
     assert!(agent.get(odd.header("location").unwrap()).text().contains("odd</textarea>"));
 }
@@ -183,7 +183,10 @@ fn forms_change_only_what_their_user_has_seen() {
 fn tab_waits_until_its_own_page_changes() {
     let agent = dev();
     register(&agent, "web", "c1", "passing", "");
-    let page = agent.get("/ui/dc1/services/web");
+    // A change of the banner also ends the wait, so the banner must have its final text.
+    let page = until("the banner reports a healthy server", || {
+        Some(agent.get("/ui/dc1/services/web")).filter(|page| page.text().contains("The cluster has one server."))
+    });
     let cursor = page.text().split("data-cursor=\"").nth(1).unwrap().split('"').next().unwrap();
     let mut waiting = send(&agent, "GET /ui/dc1/services/web", &[&format!("X-Lictor-Seen: {cursor}")], "");
     agent.put("/v1/kv/unrelated", b"x");
@@ -194,9 +197,10 @@ fn tab_waits_until_its_own_page_changes() {
 }
 
 #[test]
-fn changes_have_a_time() {
+fn changes_show_a_timestamp() {
     let agent = dev();
-    // One that comes before the agent's first sample has only a time before which it happened.
+    // If a change precedes the agent's first time sample, only an upper bound for its time is known. Retry in that
+    // case.
     until("a change has a time", || {
         agent.put("/v1/kv/a", b"x");
         let index = agent.get("/v1/kv/a").index();
@@ -206,7 +210,7 @@ fn changes_have_a_time() {
 }
 
 #[test]
-fn long_lists_are_paged_with_what_fails_first() {
+fn long_lists_are_paged_with_failures_first() {
     let agent = dev();
     (0..120).for_each(|number| register(&agent, &format!("svc{number:03}"), "c1", "passing", ""));
     register(&agent, "svc119", "c2", "passing", "");
@@ -255,7 +259,7 @@ fn client_agent_shows_the_times_and_events_from_before_its_start() {
     }
     assert!(other.get("/ui/dc1/overview").text().contains("since <time"));
 
-    // A restarted server replays the failure from its log, and does not know when it happened.
+    // A restarted server replays the failure from its log, and does not know when the failure happened.
     drop((other, server));
     let server = Agent::start(&[server_of(1, "s1", directory.path()), vec!["-ui".to_owned()]].concat());
     server.wait_for_leader();
@@ -267,7 +271,7 @@ fn client_agent_shows_the_times_and_events_from_before_its_start() {
 }
 
 #[test]
-fn names_from_forms_and_from_consuls_urls_lead_to_reachable_things() {
+fn names_from_forms_and_consul_urls_resolve_to_valid_pages() {
     let agent = dev();
     let form = ["Content-Type: application/x-www-form-urlencoded"];
     for (typed, key) in [("/app/db", "app/db"), ("app//x", "app/x"), ("app/../y", "y")] {

@@ -1,4 +1,4 @@
-//! The web UI's actions on the catalog, the servers and access control.
+//! Tests of the web UI's actions on the catalog, the servers and access control.
 
 use lictor_tests::browser::{Browser, Tab};
 use lictor_tests::cluster::{check_state, client, joining, server_of, status, wait_for_voters};
@@ -11,7 +11,7 @@ pub(crate) fn url(agent: &Agent, page: &str) -> String {
     format!("http://{}/ui/dc1/{page}", agent.address())
 }
 
-/// Submits a form with one further header.
+/// Submits a form with one additional header.
 pub(crate) fn post(agent: &Agent, page: &str, header: &str, form: &str) -> Answer {
     let (host, length) = (agent.address(), form.len());
     let request =
@@ -21,7 +21,7 @@ pub(crate) fn post(agent: &Agent, page: &str, header: &str, form: &str) -> Answe
     http.read().unwrap()
 }
 
-/// Opens the confirmation of an action, checks the page, confirms, and waits for the message `result`.
+/// Opens the confirmation dialog of an action, checks the page, confirms, and waits for the message `result`.
 #[track_caller]
 pub(crate) fn confirm(tab: &Tab<'_>, action: &str, result: &str) {
     tab.click(&format!("summary:has-text('{action}') >> nth=0"));
@@ -194,7 +194,8 @@ fn policies_roles_and_tokens_are_created_edited_and_deleted() {
     confirm(&tab, "Deregister", "your token does not have the required permission");
 }
 
-/// Returns the page and the form of one request for each kind of change, for an agent `s1` that [`guard`] has filled.
+/// Returns one request for each kind of change. Each request consists of a page and its form data. The agent must be
+/// named `s1`, and [`guard`] must have filled it with data.
 fn changes(agent: &Agent) -> Vec<(String, String)> {
     let role = read(agent, "acl/role/name/support");
     let (id, seen) = (role["ID"].as_str().unwrap(), &role["ModifyIndex"]);

@@ -1,4 +1,4 @@
-//! The web UI's key editor and its tools for folders.
+//! Tests of the web UI's key editor and folder tools.
 
 use std::path::Path;
 
@@ -13,11 +13,11 @@ fn value(tab: &Tab<'_>) -> Value {
     tab.call("inputValue", &json!(["#value"]))
 }
 
-/// With `LICTOR_WRITE=1`, this test writes a screenshot of `docs/guide/ui.md`.
+/// With `LICTOR_WRITE=1`, this test writes a screenshot for `docs/guide/ui.md`.
 #[test]
-fn editor_checks_json_and_overwrites_nothing_unseen() {
+fn editor_validates_json_and_detects_conflicting_changes() {
     let Some(browser) = Browser::start() else { return };
-    // Browsers say less about their requests to an address that is not the machine's own.
+    // Use a non-loopback address. For such an address, browsers send fewer headers about a request's origin.
     let agent = Agent::start_in(browser.namespace(), &["-dev", "-node=s1", "-client=10.77.0.1"]);
     agent.wait_for_leader();
     let stored = || agent.get("/v1/kv/shop/limits?raw").text().to_owned();
@@ -46,7 +46,7 @@ fn editor_checks_json_and_overwrites_nothing_unseen() {
     tab.wait_for_text("#flash", "The key was saved.");
     assert_eq!(stored(), broken);
 
-    // An editor without a draft follows the key.
+    // An editor without unsaved changes updates when the key changes.
     agent.put("/v1/kv/shop/limits?flags=7", b"retries = 3\r\ntimeout = \"2s\"");
     tab.wait_for_text(".lead", "flags 7");
     assert_eq!(value(&tab), "retries = 3\ntimeout = \"2s\"");
@@ -154,13 +154,13 @@ fn folder_tools_are_limited_by_the_token() {
 }
 
 #[test]
-fn import_preview_warns_of_surprises() {
+fn import_preview_warns_of_lost_ttls_duplicates_and_odd_keys() {
     let agent = Agent::dev();
     agent.wait_for_leader();
     agent.put("/v1/kv/a", b"x");
     let preview =
         post(&agent, "keys/import", "Accept: text/html", r#"data=[{"key":"a"},{"key":"a"},{"key":"b/../c"}]"#);
-    for warning in ["has a TTL loses it", "repeats keys, such as <code>a<", "such as <code>b/../c<"] {
+    for warning in ["a key removes its TTL", "duplicate keys, such as <code>a<", "such as <code>b/../c<"] {
         assert!(preview.text().contains(warning), "{warning}: {}", preview.text());
     }
 }
@@ -175,7 +175,7 @@ fn saving_keeps_the_ttl_of_a_key() {
 }
 
 #[test]
-fn history_shows_versions_and_rolls_back_only_what_was_seen() {
+fn history_shows_versions_and_rejects_a_stale_rollback() {
     let Some(browser) = Browser::start() else { return };
     let agent = Agent::start_in(browser.namespace(), &["-dev"]);
     agent.wait_for_leader();

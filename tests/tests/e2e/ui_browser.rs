@@ -1,4 +1,4 @@
-//! The web UI in a browser. With `LICTOR_WRITE=1`, these tests write the screenshots of `docs/guide/ui.md`.
+//! Tests of the web UI in a browser. With `LICTOR_WRITE=1`, these tests write the screenshots for `docs/guide/ui.md`.
 
 use std::path::Path;
 
@@ -26,7 +26,7 @@ pub(crate) fn window(width: u32, height: u32, scheme: &str) -> Value {
     json!({ "viewport": { "width": width, "height": height }, "colorScheme": scheme })
 }
 
-/// Clicks on a link, waits for the page with this heading, and checks it.
+/// Clicks a link, waits for the page with this heading, and checks the page.
 #[track_caller]
 pub(crate) fn visit(tab: &Tab<'_>, link: &str, heading: &str) {
     tab.click(link);
@@ -34,7 +34,7 @@ pub(crate) fn visit(tab: &Tab<'_>, link: &str, heading: &str) {
     tab.assert_sound();
 }
 
-/// Registers the services of a shop, and has one of them hold a lock.
+/// Registers the services of an example shop, and makes one of the services hold a lock.
 fn open_shop(agent: &Agent) {
     for (service, node, status, output) in [
         ("api", "c2", "passing", "HTTP GET http://10.0.1.2:8080/health: 200 OK"),
@@ -55,7 +55,7 @@ fn open_shop(agent: &Agent) {
 fn pages_follow_a_cluster_whose_checks_and_servers_fail() {
     let Some(browser) = Browser::start() else { return };
     let directory = tempfile::tempdir().unwrap();
-    // In a network of its own, every port is free: an agent can come back at its address.
+    // All ports are free in a separate network namespace, so an agent can restart at the same address.
     let options = |number: usize| {
         let own = [format!("-bind=127.0.0.{number}"), format!("-http-port=850{number}")];
         let common = ["-ui", "-server-port=8300", "-serf-lan-port=8301"].map(String::from);
@@ -96,7 +96,7 @@ fn pages_follow_a_cluster_whose_checks_and_servers_fail() {
     tab.wait_for_text("details[open] summary:focus", "1 passing check");
     tab.click("summary:focus");
 
-    // The leader goes first, unless the tab is connected to it.
+    // Kill the leader first, unless the tab is connected to it.
     let mut others = vec![s2, s3];
     drop(others.remove(leader(&s1, &others).unwrap_or(0)));
     tab.wait_for_text("#banner", "1 of 3 servers is not healthy. Writes work, but will stop if one more server fails.");
@@ -128,9 +128,9 @@ fn pages_follow_a_cluster_whose_checks_and_servers_fail() {
 }
 
 #[test]
-fn pages_work_by_keyboard_and_without_scripts_and_rest_while_hidden() {
+fn pages_work_by_keyboard_and_without_scripts_and_stop_polling_while_hidden() {
     let Some(browser) = Browser::start() else { return };
-    // Browsers say less about their requests to an address that is not the machine's own.
+    // Use a non-loopback address. For such an address, browsers send fewer headers about a request's origin.
     let agent = Agent::start_in(browser.namespace(), &["-dev", "-node=s1", "-client=10.77.0.1"]);
     agent.wait_for_leader();
     for key in ["shop/pay/currencies", "shop/pay/providers/first", "shop/search/url"] {
@@ -184,7 +184,7 @@ fn token_stays_in_the_tab_and_decides_what_is_shown() {
         tab.fill("#secret", secret);
         tab.press("#secret", "Enter");
     };
-    tab.wait_for_text("main", "Without a token, its health is unknown.");
+    tab.wait_for_text("main", "Without a token, this page cannot show the cluster's health.");
     sign_in("not-a-token");
     tab.wait_for_text("#refusal", "the cluster does not recognize this token");
     tab.assert_sound();
@@ -203,7 +203,7 @@ fn token_stays_in_the_tab_and_decides_what_is_shown() {
     assert_eq!(tab.evaluate("[document.cookie, localStorage.length, sessionStorage.length]"), json!(["", 0, 0]));
     let accessor = reader["AccessorID"].as_str().unwrap();
 
-    // The draft outlives the change of tokens.
+    // The unsaved draft survives a change of token.
     sign_in(ROOT);
     tab.wait_for_text("#token:not(:has-text('on call'))", "Token");
     tab.click("button:text-is('Save')");

@@ -1,4 +1,4 @@
-//! The overview, the lists and the activity page of the web UI in a browser.
+//! Browser tests of the web UI's overview, lists and activity page.
 
 use lictor_tests::Agent;
 use lictor_tests::browser::{Browser, Tab};
@@ -91,7 +91,7 @@ fn visitor_is_asked_for_a_token_that_new_tabs_share() {
     tab.wait_for_text("#first-refusal", "does not recognize this token");
     tab.assert_sound();
 
-    // The checks that this token can read all pass.
+    // All checks that this token can read are passing.
     sign_in(&tab, reader["SecretID"].as_str().unwrap());
     tab.wait_for_text("main", "The health of any others is unknown.");
     assert!(texts(&tab, "main .icon.good").is_empty() && !tab.text("main").contains("classified"));

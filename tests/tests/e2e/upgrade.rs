@@ -1,5 +1,6 @@
-//! A cluster of the released build is upgraded agent by agent, and one that is half-way is put back, while clients go on. The released binary
-//! lies in `../shared`, beside the checkout; where it is missing or cannot run, these tests say so and do nothing.
+//! Tests of rolling upgrades from a released build, and of rolling back a partial upgrade, while clients keep working.
+//! The released binaries are in `../shared`, next to the checkout. If a binary is missing or cannot run, the tests
+//! report that and are skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -22,7 +23,7 @@ use tempfile::TempDir;
 
 use super::acl::{ROOT, ask, configured, wait_for_tokens};
 
-/// A released commit, and the protocol that it speaks.
+/// A released commit and its protocol version.
 #[derive(Clone, Copy)]
 pub(super) struct Release {
     commit: &'static str,
@@ -32,19 +33,20 @@ pub(super) struct Release {
 const FIRST: Release = Release { commit: "89cece7", protocol: "7" };
 pub(super) const SECOND: Release = Release { commit: "78c5138", protocol: "9" };
 
-/// The protocol that is in force once all servers have been upgraded.
+/// The protocol version that is active once all servers have been upgraded.
 const PROTOCOL: &str = "10";
 const GOSSIP_KEY: &str = "pUqJrVyVRj5jsiYEkM/tFQ==";
-/// Three servers, a client agent that stays a member when it is stopped, and one that leaves, as is the default.
+/// The names of three servers and two client agents. The agent `stays` remains a member when it is stopped. The agent
+/// `leaves` leaves the pool, which is the default behavior.
 const NAMES: [&str; 5] = ["s0", "s1", "s2", "stays", "leaves"];
 const SERVERS: usize = 3;
 const STAYS: usize = 3;
 const LEAVES: usize = 4;
-/// How often a lock is renewed, and wanted by somebody else.
-const LOCK_PACE: Duration = Duration::from_millis(200);
+/// The interval between renewals of a lock's session. A rival client tries to acquire the lock at the same interval.
+const LOCK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What a restart brings to the agent's own clients, whatever build it has: their connections break, the next ones find nobody, and a question
-/// that waits for a change is answered so.
+/// The errors that clients may see when their own agent restarts, in any build. Open connections break, new connections
+/// are refused, and blocking queries get a shutdown error.
 const OWN_ERRORS: [&str; 5] = [
     "unexpected end of file",
     "connection reset",
@@ -52,13 +54,15 @@ const OWN_ERRORS: [&str; 5] = [
     "connection refused",
     "503 the agent is shutting down",
 ];
-/// What the restart of a server brings to writers at the other agents, on a busy machine: it may end before it has answered what they passed on.
+/// The errors that writers at other agents may see when a server restarts. On a busy machine, the server may stop
+/// before it has answered a forwarded write.
 const WRITE_ERRORS: [&str; 1] =
     ["500 rpc error: lost contact with the leader; a write may or may not have taken place"];
-/// What it brings there to a question that has waited for a change for longer than an agent looks for a leader.
+/// The errors that blocking queries at other agents may get when a server restarts. They occur if the query has been
+/// open for longer than the agent's timeout for finding a leader.
 const WAITING_ERRORS: [&str; 1] = ["500 No cluster leader"];
 
-/// Unpacks the released binary into a folder; `Err` says why it cannot be had.
+/// Unpacks the released binary into `folder` and returns its path. The error explains why the binary is unavailable.
 pub(super) fn unpack(release: Release, folder: &Path) -> Result<PathBuf, String> {
     let relative = format!("../shared/released/{}/lictor.xz", release.commit);
     let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(&relative);
@@ -81,7 +85,7 @@ pub(super) fn unpack(release: Release, folder: &Path) -> Result<PathBuf, String>
         return Err("neither xz nor python3 has unpacked the released binary".to_owned());
     }
     fs::set_permissions(&binary, fs::Permissions::from_mode(0o755)).expect("it is ours");
-    // A process that another test is starting at this moment may still have the file open for writing.
+    // A process that another test is spawning right now may have inherited the file's write descriptor.
     let started = until("the released binary is no longer written", || {
         match Command::new(&binary).arg("version").stdout(Stdio::null()).stderr(Stdio::null()).status() {
             Err(error) if error.kind() == ErrorKind::ExecutableFileBusy => None,
@@ -94,26 +98,27 @@ pub(super) fn unpack(release: Release, folder: &Path) -> Result<PathBuf, String>
     }
 }
 
-/// The agents, and the clients that work while these are replaced.
+/// The agents of the cluster under test, and a record of their restarts.
 struct Cluster {
-    // The agents end before their folder goes.
+    // Declared before `directory`, so that the agents stop before it is removed.
     agents: Vec<Agent>,
     directory: TempDir,
     released: PathBuf,
-    /// The last number of the first agent's address. Each has its own, where nobody takes its ports while it is restarted.
+    /// The last octet of the first agent's address. Each agent has a unique address, so that no other process takes its
+    /// ports during a restart.
     first: u8,
-    /// How many agents were restarted.
+    /// The number of restarts so far.
     step: Arc<AtomicUsize>,
-    /// Which ones, in this order.
+    /// The positions of the restarted agents, in order.
     restarted: Vec<usize>,
 }
 
 impl Cluster {
-    /// Starts a cluster of the released build. `None` if there is none.
+    /// Starts a cluster of the released build. Returns `None` if that build is unavailable.
     fn start(release: Release, first: u8) -> Option<Self> {
         let directory = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder can be made");
         let released = require("released-binaries", unpack(release, directory.path()))?;
-        // It may have to be built first, and the clients do not wait for that.
+        // Build the current binary up front, so that the build does not stall the clients later.
         binary::lictor();
         let (agents, step, restarted) = (Vec::new(), Arc::default(), Vec::new());
         let mut cluster = Self { agents, directory, released, first, step, restarted };
@@ -127,7 +132,7 @@ impl Cluster {
         Some(cluster)
     }
 
-    /// The options of an agent. One that comes back has the ports that it had.
+    /// Returns the options of the agent at position `at`, except for the ports that `restart` adds.
     fn options(&self, at: usize) -> Vec<String> {
         let directory = self.directory.path();
         let options =
@@ -136,9 +141,9 @@ impl Cluster {
             "acl": { "enabled": true, "default_policy": "deny", "tokens": { "initial_management": ROOT, "agent": ROOT } },
             "encrypt": GOSSIP_KEY,
             "leave_on_terminate": at == LEAVES,
-            // The agents write nothing by themselves while stores are compared.
+            // Disable background writes, which would interfere with comparing the stores.
             "disable_coordinates": true,
-            // On a busy machine, a restart takes its time.
+            // A restart can be slow on a busy machine.
             "gossip_lan": { "suspicion_mult": 40 },
         });
         let mut options = configured(directory, options, &config);
@@ -152,7 +157,8 @@ impl Cluster {
         options
     }
 
-    /// Stops an agent and starts it again, as another build and perhaps with further options. Then waits until the next one may follow.
+    /// Restarts an agent on the same ports with `binary` and the `further` options, and waits until the cluster is
+    /// healthy.
     fn restart(&mut self, at: usize, binary: &Path, further: &[&str]) {
         self.restarted.push(at);
         self.step.fetch_add(1, Ordering::SeqCst);
@@ -179,15 +185,16 @@ impl Cluster {
                     (answer.status == 200).then(|| answer.json())
                 };
                 let is_healthy = read("/v1/operator/autopilot/health")?["FailureTolerance"] == 1;
-                let (members, nodes) = (read("/v1/agent/members")?, read("/v1/catalog/nodes")?);
-                let (members, nodes) = (members.as_array()?, nodes.as_array()?);
+                let (members, checks) = (read("/v1/agent/members")?, read("/v1/health/state/passing")?);
+                let (members, checks) = (members.as_array()?, checks.as_array()?);
                 let is_there = |name| {
                     let is_alive = members.iter().any(|member| member["Name"] == name && member["Status"] == 1);
-                    is_alive && nodes.iter().any(|node| node["Node"] == name)
+                    // A session needs `serfHealth`, which the leader may add after the agent has registered its node.
+                    is_alive && checks.iter().any(|check| check["Node"] == name && check["CheckID"] == "serfHealth")
                 };
                 (is_healthy && NAMES.into_iter().all(is_there)).then_some(())
             });
-            // What is written now reaches each of them.
+            // Check that a write through this agent reaches every server.
             let target = format!("/v1/kv/healthy/{}", NAMES[at]);
             let value = self.restarted.len().to_string();
             until("a write succeeds", || (ask(agent, ROOT, "PUT", &target, &value).status == 200).then_some(()));
@@ -199,7 +206,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until a version of the protocol is in force on all servers, which have been upgraded.
+    /// Waits until a protocol version is active on all servers. The servers must already be upgraded.
     fn wait_for_protocol(&self, version: &str) {
         for server in &self.agents[..SERVERS] {
             until(&format!("protocol {version} is in force"), || {
@@ -209,7 +216,8 @@ impl Cluster {
         }
     }
 
-    /// What `lictor members -versions` prints on an upgraded agent: the protocol of each member by name, and what stands below.
+    /// Runs `lictor members -versions` against an upgraded agent. Returns each member's protocol version by name, and
+    /// the text below the table.
     fn versions(&self, at: usize) -> (BTreeMap<String, String>, String) {
         let mut command = Command::new(binary::lictor());
         let address = format!("-http-addr={}", self.agents[at].address());
@@ -225,8 +233,9 @@ impl Cluster {
         (rows.collect(), below.trim_end().to_owned())
     }
 
-    /// Checks that the released binary refuses the directory of a server that has been upgraded with all others, and changes nothing.
-    fn assert_no_way_back(mut self) {
+    /// Asserts that the released binary cannot be used after a complete upgrade. The binary must reject a server's data
+    /// directory and leave the directory unchanged.
+    fn assert_downgrade_is_refused(mut self) {
         let server = self.agents.remove(0);
         server.end(Signal::TERM);
         let directory = self.directory.path().join(NAMES[0]);
@@ -238,7 +247,8 @@ impl Cluster {
         assert!(before == files(&directory), "a refusal changes nothing");
     }
 
-    /// Checks that the servers hold the same, each as it tells it by itself. Nobody may write meanwhile.
+    /// Asserts that all servers hold the same data, by reading each server's local state. There must be no concurrent
+    /// writes.
     fn assert_equal_stores(&self) {
         let servers = &self.agents[..SERVERS];
         let applied = || {
@@ -264,10 +274,11 @@ impl Cluster {
         }
     }
 
-    /// Checks that restarts explain all that went wrong for a client. Those of agents other than its own bring `other_errors`.
+    /// Asserts that each of a client's errors was caused by a restart. If the restarted agent is not the client's own
+    /// agent, only `other_errors` are allowed.
     fn assert_explained(&self, client: &Client, other_errors: &[&str]) {
         for (failure, count) in client.errors() {
-            // Before the first restart there is no reason.
+            // No error is acceptable before the first restart.
             let mut restarted = failure.steps().filter_map(|step| self.restarted.get(step.checked_sub(1)?));
             let is_explained = restarted.any(|at| {
                 let is_own = self.agents[*at].address() == client.address();
@@ -283,7 +294,7 @@ impl Cluster {
     }
 }
 
-/// All files below a directory but the lock, which names the process that has it.
+/// Returns the contents of all files below a directory. Skips the lock file, because it contains a process ID.
 fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(directory).unwrap() {
@@ -298,7 +309,8 @@ fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     files
 }
 
-/// Drops from two pages the fields that only one has because the released build does not show them.
+/// Removes fields that are newer than the released build. Such a field is removed only if one response has it and the
+/// other does not.
 fn drop_later_fields(one: &mut Value, other: &mut Value) {
     const LATER: [&str; 12] = [
         "Connect",
@@ -333,7 +345,7 @@ fn drop_later_fields(one: &mut Value, other: &mut Value) {
     }
 }
 
-/// All that a server holds, by page, with its index.
+/// Reads all of a server's data. Returns the index and the body of each response, by URL.
 fn pages(server: &Agent) -> BTreeMap<String, (Option<String>, Value)> {
     let read = |page: &str| {
         let mark = if page.contains('?') { '&' } else { '?' };
@@ -364,7 +376,7 @@ fn pages(server: &Agent) -> BTreeMap<String, (Option<String>, Value)> {
     pages
 }
 
-/// Writes something of each kind through an agent.
+/// Makes writes of every kind through an agent.
 fn write_all_kinds(agent: &Agent, name: &str) {
     let write = |target: &str, body: &Value| {
         let body = if body.is_null() { String::new() } else { body.to_string() };
@@ -398,7 +410,7 @@ fn write_all_kinds(agent: &Agent, name: &str) {
         json!({ "Node": node, "Address": "192.0.2.2", "NodeMeta": { "a": "b" }, "Service": { "Service": "gone" } });
     write("/v1/catalog/register", &other);
     write("/v1/catalog/deregister", &json!({ "Node": node, "ServiceID": "gone" }));
-    // What becomes of these differs with the build, but not between the servers.
+    // The outcome of these registrations depends on the build, but must be the same on all servers.
     let lost = json!({ "Node": node, "Address": "192.0.2.3", "Check": { "Name": "lost", "ServiceID": "nowhere" } });
     let same =
         json!({ "Node": node, "Address": "192.0.2.4", "SkipNodeUpdate": true, "Service": { "Service": "same" } });
@@ -433,7 +445,7 @@ fn write_all_kinds(agent: &Agent, name: &str) {
     write("/v1/agent/service/register", &service);
 }
 
-/// A lock and those who want it.
+/// A held lock, with the clients that renew it and compete for it.
 struct Lock {
     key: String,
     session: String,
@@ -442,7 +454,8 @@ struct Lock {
 }
 
 impl Lock {
-    /// Has a session of an agent's node take a lock. One with a TTL is renewed. Somebody else tries to get it all the time.
+    /// Acquires a lock, using a session on the node of agent `at`. If the session has a TTL, keeps renewing it. A rival
+    /// client keeps trying to acquire the lock.
     fn take(cluster: &Cluster, at: usize, ttl: Option<&str>) -> Self {
         let agent = &cluster.agents[at];
         let key = format!("/v1/kv/lock/{}-{}", NAMES[at], ttl.unwrap_or("no-ttl"));
@@ -455,19 +468,19 @@ impl Lock {
         assert_eq!(ask(agent, ROOT, "PUT", &format!("{key}?acquire={own}"), "held").text(), "true");
         let holder = ttl.map(|_| {
             let renewal = format!("/v1/session/renew/{own}");
-            Background::start(LOCK_PACE, cluster.client(at), move |client| {
+            Background::start(LOCK_INTERVAL, cluster.client(at), move |client| {
                 client.ask("PUT", &renewal, b"");
             })
         });
         let theft = format!("{key}?acquire={others}");
-        let rival = Background::start(LOCK_PACE, cluster.client((at + 1) % NAMES.len()), move |client| {
+        let rival = Background::start(LOCK_INTERVAL, cluster.client((at + 1) % NAMES.len()), move |client| {
             let taken = client.ask("PUT", &theft, b"stolen");
             assert!(taken.is_none_or(|answer| answer.text() == "false"), "{theft}");
         });
         Self { key, session: own, holder, rival }
     }
 
-    /// Checks that nobody else has ever had it.
+    /// Asserts that the lock has never changed hands. Stops the lock's clients and returns them.
     fn finish(self, cluster: &Cluster) -> Vec<Client> {
         let entry = ask(&cluster.agents[0], ROOT, "GET", &format!("{}?consistent", self.key), "").json()[0].clone();
         assert_eq!((&entry["Session"], &entry["LockIndex"]), (&json!(self.session), &json!(1)), "{entry}");
@@ -475,7 +488,7 @@ impl Lock {
     }
 }
 
-/// Somebody who waits for changes of a key.
+/// A client that watches a key with blocking queries.
 struct Watcher {
     client: Client,
     index: u64,
@@ -490,7 +503,7 @@ impl Watcher {
         Background::start(Duration::ZERO, watcher, Self::wait)
     }
 
-    /// Waits for the next change, for a while.
+    /// Waits for the next change, or until the query times out.
     fn wait(&mut self) {
         let target = format!("{}?raw&wait=15s&index={}", Self::KEY, self.index);
         match self.client.ask("GET", &target, b"") {
@@ -504,7 +517,7 @@ impl Watcher {
     }
 }
 
-/// Upgrades or puts back agents while clients work.
+/// The client workload that runs while agents are upgraded or rolled back.
 struct Work {
     loads: Vec<(String, Load)>,
     locks: Vec<Lock>,
@@ -531,13 +544,13 @@ impl Work {
         work
     }
 
-    /// Changes what the watchers wait for.
+    /// Writes a new value to the watched key.
     fn change(&mut self, cluster: &Cluster, value: &str) {
         assert_eq!(ask(&cluster.agents[0], ROOT, "PUT", Watcher::KEY, value).text(), "true");
         self.changes.push(value.to_owned());
     }
 
-    /// Checks half-way that the servers hold the same.
+    /// Makes writes of every kind, and asserts that the servers of the partially upgraded cluster hold the same data.
     fn compare(&mut self, cluster: &Cluster) {
         for (agent, name) in cluster.agents.iter().zip(NAMES) {
             write_all_kinds(agent, &format!("{name}-{}", cluster.restarted.len()));
@@ -548,7 +561,7 @@ impl Work {
         cluster.assert_equal_stores();
     }
 
-    /// Ends all clients, and checks what they have seen.
+    /// Stops all clients, and checks their results.
     fn finish(mut self, cluster: &Cluster) {
         self.watchers.iter().for_each(Background::end);
         self.change(cluster, "last");
@@ -556,7 +569,7 @@ impl Work {
         for watcher in self.watchers {
             let mut watcher = watcher.stop();
             if watcher.values.len() < self.changes.len() {
-                // It was between two questions.
+                // The watcher was stopped between two queries, so it has not seen the last change yet.
                 watcher.wait();
             }
             assert_eq!(watcher.values, self.changes);
@@ -580,7 +593,7 @@ impl Work {
     }
 }
 
-/// Checks that all acknowledged writes are there, and some of their values.
+/// Asserts that all acknowledged writes exist, and checks a sample of the values.
 fn assert_all_there(agent: &Agent, folder: &str, acknowledged: &[u64]) {
     let keys = ask(agent, ROOT, "GET", &format!("/v1/kv/{folder}/?keys&consistent"), "").json();
     let there: BTreeSet<_> = keys.as_array().expect("a list").iter().filter_map(Value::as_str).collect();
@@ -604,13 +617,13 @@ fn second_release_is_upgraded_under_load() {
 }
 
 #[test]
-fn first_release_upgraded_half_way_is_put_back_under_load() {
-    upgrade_half_way_and_return(FIRST, 11);
+fn partial_upgrade_of_first_release_is_rolled_back_under_load() {
+    upgrade_partially_and_roll_back(FIRST, 11);
 }
 
 #[test]
-fn second_release_upgraded_half_way_is_put_back_under_load() {
-    upgrade_half_way_and_return(SECOND, 31);
+fn partial_upgrade_of_second_release_is_rolled_back_under_load() {
+    upgrade_partially_and_roll_back(SECOND, 31);
 }
 
 fn upgrade(release: Release, first_address: u8) {
@@ -620,7 +633,10 @@ fn upgrade(release: Release, first_address: u8) {
         cluster.restart(at, binary::lictor(), &[]);
     }
     work.compare(&cluster);
-    let (protocols, below) = cluster.versions(0);
+    // The version of the restarted client agent arrives by gossip.
+    let (protocols, below) = until("a server shows the new version of a client agent", || {
+        Some(cluster.versions(0)).filter(|(protocols, _)| protocols.get(NAMES[STAYS]).is_some_and(|it| it == PROTOCOL))
+    });
     let upgraded: Vec<_> =
         protocols.iter().filter(|(_, protocol)| *protocol == PROTOCOL).map(|(name, _)| name.as_str()).collect();
     assert_eq!((upgraded, protocols.len()), (vec!["s0", "stays"], NAMES.len()));
@@ -636,22 +652,21 @@ fn upgrade(release: Release, first_address: u8) {
         cluster.restart(at, binary::lictor(), &[]);
     }
     cluster.wait_for_protocol(PROTOCOL);
-    assert_eq!(
-        cluster.versions(LEAVES),
-        (NAMES.map(|name| (name.to_owned(), PROTOCOL.to_owned())).into(), String::new())
-    );
+    // A client agent learns the servers' versions by gossip, which can be slower than the activation.
+    let all_upgraded = (NAMES.map(|name| (name.to_owned(), PROTOCOL.to_owned())).into(), String::new());
+    until("a client agent shows the new versions", || (cluster.versions(LEAVES) == all_upgraded).then_some(()));
     work.finish(&cluster);
-    cluster.assert_no_way_back();
+    cluster.assert_downgrade_is_refused();
 }
 
-fn upgrade_half_way_and_return(release: Release, first_address: u8) {
+fn upgrade_partially_and_roll_back(release: Release, first_address: u8) {
     let Some(mut cluster) = Cluster::start(release, first_address) else { return };
     let mut work = Work::start(&cluster);
     for at in [LEAVES, 2, STAYS, 1] {
         cluster.restart(at, binary::lictor(), &[]);
     }
     work.compare(&cluster);
-    // One server is enough to keep the way back open.
+    // Limiting the protocol version of one server is enough to keep a rollback possible.
     cluster.restart(0, binary::lictor(), &[&format!("-max-protocol={}", release.protocol)]);
     cluster.wait_for_protocol(release.protocol);
     let released = cluster.released.clone();

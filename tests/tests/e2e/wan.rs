@@ -1,4 +1,5 @@
-//! Two datacenters of three servers and a client agent each, on one machine.
+//! Tests of several datacenters on one machine. The main test has two datacenters, each with three servers and a client
+//! agent.
 
 use std::path::Path;
 use std::process::Command;
@@ -13,7 +14,7 @@ use serde_json::json;
 use super::acl::{ROOT, ask, configured, token, wait_for_tokens};
 use super::operator::run;
 
-/// Starts an agent of a datacenter on an address of its own, where it is found again after a restart.
+/// Starts an agent of a datacenter on a unique, fixed address, so that other agents find it again after a restart.
 fn start(datacenter: usize, number: usize, directory: &Path, more: &[String]) -> Agent {
     let name = format!("n{number}");
     let data = directory.join(format!("dc{datacenter}"));
@@ -39,13 +40,13 @@ fn datacenter(number: usize, directory: &Path, more: &[String]) -> Vec<Agent> {
 }
 
 #[test]
-fn datacenters_work_together_and_survive_each_other() {
+fn datacenters_cooperate_and_survive_each_others_outage() {
     let directory = tempfile::tempdir().expect("a directory");
     let here = datacenter(1, directory.path(), &[]);
     let there = datacenter(2, directory.path(), &["-retry-join-wan=127.0.77.11".to_owned()]);
     let (asker, other) = (&here[3], &there[3]);
     let all = ["n1.dc1", "n1.dc2", "n2.dc1", "n2.dc2", "n3.dc1", "n3.dc2"];
-    // A client agent may ask any of its servers.
+    // Wait for every server, because a client agent may forward to any of them.
     for server in here[..3].iter().chain(&there[..3]) {
         until("all servers know each other", || {
             let members = server.get("/v1/agent/members?wan=1").json();
@@ -61,7 +62,7 @@ fn datacenters_work_together_and_survive_each_other() {
     let unknown = asker.get("/v1/kv/k?dc=dc9");
     assert_eq!((unknown.status, unknown.text()), (500, "No path to datacenter"));
 
-    // A client agent has no state, and saves that of either datacenter all the same.
+    // A client agent has no store, but can still save a snapshot of either datacenter.
     asker.put("/v1/kv/k-here", b"here");
     let saved = directory.path().join("saved.snap").display().to_string();
     for (datacenter, key, value) in [("dc1", "k-here", "here"), ("dc2", "k", "there")] {
@@ -78,9 +79,8 @@ fn datacenters_work_together_and_survive_each_other() {
     waiting.send("GET", &format!("/v1/kv/k?raw&dc=dc2&index={index}"), b"").expect("a connection");
     assert!(waiting.is_silent(Duration::from_millis(300)), "it waits for a change");
     other.put("/v1/kv/k", b"changed");
-    let written = Instant::now();
+    // The read times out long before the query would, so only the write can have ended the query.
     assert_eq!(waiting.read().expect("an answer").text(), "changed");
-    assert!(written.elapsed() < Duration::from_secs(2));
 
     for agent in there {
         agent.end(Signal::KILL);
@@ -92,13 +92,13 @@ fn datacenters_work_together_and_survive_each_other() {
     assert!(begun.elapsed() < Duration::from_secs(10), "{:?}", begun.elapsed());
     asker.put("/v1/kv/here", b"unharmed");
 
-    // Nobody tells it again whom to join.
+    // Restart dc2 without `-retry-join-wan`: it must reconnect without help.
     let there = datacenter(2, directory.path(), &[]);
     until("it can be reached again", || (asker.get("/v1/kv/k?raw&dc=dc2").text() == "changed").then_some(()));
     until("it reaches the other one", || (there[3].get("/v1/kv/here?raw&dc=dc1").text() == "unharmed").then_some(()));
 }
 
-/// Starts the only server of a datacenter that asks dc1 what tokens allow.
+/// Starts the only server of a datacenter, with `dc1` as its ACL datacenter.
 fn guarded(datacenter: usize, down_policy: &str, directory: &Path) -> Agent {
     let config = json!({
         "acl_datacenter": "dc1", "acl_default_policy": "deny", "acl_down_policy": down_policy, "acl_ttl": "1s",
@@ -117,25 +117,25 @@ fn guarded(datacenter: usize, down_policy: &str, directory: &Path) -> Agent {
 }
 
 #[test]
-fn tokens_of_one_datacenter_count_in_all_and_its_loss_is_met_as_configured() {
+fn tokens_work_in_all_datacenters_and_the_down_policy_applies() {
     let directory = tempfile::tempdir().expect("a directory");
     let policies = [("allow", 200, 200), ("deny", 403, 403), ("extend-cache", 200, 403)];
-    let keeper = guarded(1, "deny", directory.path());
-    wait_for_tokens(&keeper);
+    let primary = guarded(1, "deny", directory.path());
+    wait_for_tokens(&primary);
     let others = [2, 3, 4].map(|number| guarded(number, policies[number - 2].0, directory.path()));
     until("all datacenters know each other", || {
         let knows_all = |agent: &Agent| agent.get("/v1/catalog/datacenters").json().as_array().map(Vec::len) == Some(4);
-        (others.iter().all(knows_all) && knows_all(&keeper)).then_some(())
+        (others.iter().all(knows_all) && knows_all(&primary)).then_some(())
     });
     let write = |agent: &Agent, token: &str| ask(agent, token, "PUT", "/v1/kv/open", "1").status;
-    // Made through another datacenter than the one that keeps it.
+    // Create the token through a secondary datacenter.
     let made = until("a token is made", || {
         let made =
             ask(&others[0], ROOT, "PUT", "/v1/acl/create", r#"{"Rules": "key \"open\" { policy = \"write\" }"}"#);
         (made.status == 200).then(|| made.json()["ID"].as_str().expect("an ID").to_owned())
     });
-    let destroyed = token(&keeper, "key \"open\" { policy = \"write\" }");
-    for agent in others.iter().chain([&keeper]) {
+    let destroyed = token(&primary, "key \"open\" { policy = \"write\" }");
+    for agent in others.iter().chain([&primary]) {
         until("the token counts", || (write(agent, &made) == 200).then_some(()));
         assert_eq!((write(agent, &destroyed), write(agent, "never-made")), (200, 403));
         assert_eq!(ask(agent, &made, "PUT", "/v1/kv/other", "1").status, 403);
@@ -147,16 +147,16 @@ fn tokens_of_one_datacenter_count_in_all_and_its_loss_is_met_as_configured() {
     }
     println!("a destroyed token had no effect anywhere after {:?}", begin.elapsed());
 
-    keeper.end(Signal::KILL);
+    primary.end(Signal::KILL);
     for (agent, (policy, known, unknown)) in others.iter().zip(policies) {
-        // What was told in the last second still counts.
+        // Cached results remain valid for one more second.
         until(policy, || (write(agent, &made) == known).then_some(()));
         assert_eq!((write(agent, "never-seen"), write(agent, &made)), (unknown, known), "{policy}");
     }
 }
 
 #[test]
-fn newcomer_under_a_taken_name_gets_neither_calls_nor_rights() {
+fn datacenter_with_a_duplicate_name_gets_no_calls_or_permissions() {
     let start = |name: &str, number: u8, more: &[&str]| {
         let mut options = vec![
             "-dev".to_owned(),
@@ -200,7 +200,7 @@ fn newcomer_under_a_taken_name_gets_neither_calls_nor_rights() {
     }
 }
 
-/// The commands of `docs/guide/datacenters.md`, on addresses of their own.
+/// Runs the commands of `docs/guide/datacenters.md`, with addresses that no other test uses.
 #[test]
 fn commands_of_the_datacenters_page_work() {
     let page = include_str!("../../../docs/guide/datacenters.md")

@@ -1,4 +1,4 @@
-//! `lictor watch -changes`.
+//! Tests of `lictor watch -changes`.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpListener};
@@ -115,7 +115,7 @@ fn old_agents_and_invalid_options_are_reported() {
         (&[][..], "requires at least one -key, -prefix or -service"),
         (&["-key=a", "-type=key"], "cannot be combined with -type"),
         (&["-key=a", "cat"], "cannot be combined with a handler command"),
-        (&["-key=a"], "Consul or an older Lictor"),
+        (&["-key=a"], "Consul or an older release of Lictor"),
     ] {
         let output = failure(address, args);
         assert!(output.contains(message), "{args:?}: {output}");

@@ -1,4 +1,4 @@
-//! The watches of an agent's configuration across a reload.
+//! Tests how a reload affects the watches in an agent's configuration.
 
 use std::fs;
 

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use crate::imports::{Graph, graph};
 use crate::{cargo, root};
 
-/// Returns the root files of the workspace's crates, except test crates, relative to the workspace.
+/// Returns the root file of each crate in the workspace, except for test crates. The paths are relative to the
+/// workspace.
 fn crate_roots() -> Vec<PathBuf> {
     let metadata = cargo(&["metadata", "--no-deps", "--format-version", "1", "--offline"]);
     let string_after = |text: &str, key: &str| Some(text.split_once(key)?.1.split('"').next()?.to_owned());
@@ -62,7 +63,8 @@ fn top_level_modules_have_no_import_cycles() {
     assert!(edges > 200, "the check sees only {edges} imports");
 }
 
-/// Returns the cycles of a small crate in which `b` imports `a`, and `a` consists of `code` and a submodule `inner`.
+/// Returns the import cycles of a small example crate. Its module `b` imports the module `a`, which consists of `code`
+/// and a submodule `inner`.
 fn cycles_with(code: &str, inner: &str) -> Vec<String> {
     let files = [
         ("src/lib.rs", "mod a; mod b; mod c; pub use b::{B, Other as Renamed}; pub use self::b::all::*; struct Root;"),
@@ -76,7 +78,7 @@ fn cycles_with(code: &str, inner: &str) -> Vec<String> {
 }
 
 #[test]
-fn cycle_is_reported_with_the_place_of_each_edge() {
+fn cycle_is_reported_with_the_location_of_each_edge() {
     let report = "cycle between a, b\n  a -> b: src/a.rs:4\n  b -> a: src/b/mod.rs:1";
     assert_eq!(cycles_with("use crate::{\n    c::C,\n    b::B,\n};", ""), [report]);
 }

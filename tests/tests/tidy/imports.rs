@@ -1,15 +1,17 @@
-//! Finds out which top-level modules of a crate import each other.
+//! Builds the import graph of a crate's top-level modules, for the check in `cycles.rs`.
 //!
-//! The scanner follows the `mod` declarations from the crate root and collects every path that leads through the root:
-//! `crate::`, `$crate::`, or enough `super::` segments. A name that the root re-exports counts as an import of the
-//! module that defines it, and so does a `#[macro_export]` macro. Items under `#[cfg(test)]` are skipped.
+//! The scanner follows the `mod` declarations from the crate root. It collects every path that leads through the root:
+//! `crate::`, `$crate::`, or enough `super::` segments. Using a name that the root re-exports counts as an import of
+//! the module that defines the name. The same applies to a `#[macro_export]` macro. Items under `#[cfg(test)]` are
+//! skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use crate::tokens::{Token, tokenize};
 
-/// For each top-level module, the top-level modules that it imports and the `file:line` of every such import.
+/// The import graph. It maps each top-level module to the top-level modules that it imports. Each edge lists the
+/// `file:line` of every such import.
 pub(crate) type Graph = BTreeMap<String, BTreeMap<String, Vec<String>>>;
 
 /// Scans the crate whose root file is `root`. `read` returns the text of a file, or `None` if the file does not exist.
@@ -26,7 +28,7 @@ pub(crate) fn graph(root: &Path, read: &dyn Fn(&Path) -> Option<String>) -> Grap
     graph
 }
 
-/// One occurrence of a path. A `use` tree yields one for each leaf.
+/// One occurrence of a path. A `use` tree yields one `UsedPath` for each leaf.
 struct UsedPath {
     /// The module in which the path occurs. Empty for the crate root.
     module: Vec<String>,
@@ -35,7 +37,8 @@ struct UsedPath {
 }
 
 impl UsedPath {
-    /// Returns the segment that is looked up in the crate root, if the path explicitly leads there.
+    /// Returns the segment that is looked up in the crate root, or `None` if the path does not explicitly go through
+    /// the root.
     fn name_in_root(&self) -> Option<&String> {
         let supers = self.segments.iter().take_while(|segment| *segment == "super").count();
         match self.segments[0].as_str() {
@@ -47,11 +50,11 @@ impl UsedPath {
     }
 }
 
-/// What a name in the crate root refers to.
+/// The target of a name in the crate root.
 enum Binding {
     /// A top-level module, or a macro that this module exports.
     Module(String),
-    /// A `use` of a path that starts with this other name.
+    /// A name bound by a `use`. The field is the first segment of the imported path.
     Alias(String),
 }
 
@@ -59,7 +62,7 @@ struct Scanner<'a> {
     read: &'a dyn Fn(&Path) -> Option<String>,
     names: BTreeMap<String, Binding>,
     paths: Vec<UsedPath>,
-    /// Pairs of a top-level module and an item declared in it, for resolving glob re-exports.
+    /// The declared items, as pairs of a top-level module and an item name. They are used to resolve glob re-exports.
     declared: BTreeSet<(String, String)>,
 }
 
@@ -130,7 +133,7 @@ impl Scanner<'_> {
         if (self.read)(&inside).is_some() { inside } else { directory.with_extension("rs") }
     }
 
-    /// Records a path, and the name that it binds if it is part of a `use`.
+    /// Records a path. If the path is part of a `use`, also records the name that it binds.
     fn record(&mut self, path: UsedPath, binds: Option<String>) {
         match (binds, path.module.first()) {
             (Some(name), Some(top)) => {
@@ -150,7 +153,8 @@ impl Scanner<'_> {
         self.paths.push(path);
     }
 
-    /// Returns the top-level module that a path leads to. Items of the root itself and of other crates have none.
+    /// Returns the top-level module that a path refers to. Returns `None` if the path names an item of the crate root
+    /// or of another crate.
     fn resolve(&self, path: &UsedPath) -> Option<String> {
         let name = path.name_in_root()?;
         self.module_of(name).or_else(|| {
@@ -169,14 +173,15 @@ impl Scanner<'_> {
     }
 }
 
-/// A complete path, the name under which a `use` imports it, and the line on which it ends.
+/// A complete path. Also holds the name that a `use` binds to the path, and the line on which the path ends.
 struct Leaf {
     segments: Vec<String>,
     name: String,
     line: usize,
 }
 
-/// Reads a path or `use` tree below `segments` into `leaves`, and returns the number of tokens read.
+/// Reads a path or `use` tree whose prefix is `segments`, and adds its complete paths to `leaves`. Returns the number
+/// of tokens read.
 fn read_tree(tokens: &[Token<'_>], mut segments: Vec<String>, in_use: bool, leaves: &mut Vec<Leaf>) -> usize {
     let text = |at: usize| tokens.get(at).map_or("", |token| token.text);
     let mut at = 0;
@@ -222,7 +227,7 @@ fn item_length(tokens: &[Token<'_>]) -> usize {
             "{" => return at + group_length(&tokens[at..]),
             "(" | "[" => at += group_length(&tokens[at..]) - 1,
             ";" => return at + 1,
-            // A comma ends a field, but an item may have one between its generic parameters.
+            // A comma ends a field. It does not end an item, which may have commas between its generic parameters.
             "," if !is_item => return at + 1,
             ")" | "]" | "}" => return at,
             "fn" | "impl" | "struct" | "enum" | "trait" | "type" | "const" | "static" | "let" => is_item = true,

@@ -54,7 +54,7 @@ fn comment_length(text: &str) -> Option<usize> {
 fn token_length(text: &str, first: char) -> usize {
     match first {
         '"' => quoted_length(text, b'"'),
-        // The quote of a lifetime or label is not closed.
+        // Match only character literals: a lifetime or label has no closing quote.
         '\'' if text[1..].starts_with('\\') || text.chars().nth(2) == Some('\'') => quoted_length(text, b'\''),
         ':' if text.starts_with("::") => 2,
         _ if is_word_character(first) => {

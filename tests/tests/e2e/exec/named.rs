@@ -1,4 +1,4 @@
-//! Named commands: their configuration, their parameters, and the tokens that may run them.
+//! Tests of named commands: their configuration, their parameters, and the tokens that may run them.
 
 use std::fs;
 use std::path::Path;
@@ -8,10 +8,10 @@ use lictor_tests::agent::server_options;
 use lictor_tests::{Agent, binary, until};
 use serde_json::{Value, json};
 
-use super::{document, err, exec, nothing_is_left, out};
+use super::{document, err, exec, out, wait_for_cleanup};
 use crate::acl::{ROOT, ask, configured, token, wait_for_tokens};
 
-/// Starts a server that runs only these commands. `config` has its other settings.
+/// Starts a server that runs only the named `commands`. `config` holds its other settings.
 fn server(directory: &Path, commands: &Value, mut config: Value) -> Agent {
     config["disable_remote_exec"] = false.into();
     config["exec"] = json!({ "only_named_commands": true, "commands": commands });
@@ -76,13 +76,13 @@ fn rejected_commands_fail_with_the_reason() {
         assert_eq!((&result["Status"], &result["Code"]), (&json!("could not start"), &json!(255)), "{result}");
         assert!(result["Reason"].as_str().unwrap().contains(reason), "{args:?}: {result}");
     }
-    let output = exec(&agent, &["-name=reboot"]);
+    let output = exec(&agent, &["-wait=20s", "-name=reboot"]);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     assert!(err(&output).starts_with("0 succeeded, 1 failed, 0 skipped\n"), "{output:?}");
-    let output = exec(&agent, &["echo", "-dry-run"]);
+    let output = exec(&agent, &["-wait=20s", "echo", "-dry-run"]);
     assert!(err(&output).starts_with("Warning: -dry-run comes after the command"), "{output:?}");
     assert!(err(&output).contains(": could not start: the agent runs only the named commands"), "{output:?}");
-    nothing_is_left(&agent);
+    wait_for_cleanup(&agent);
 
     let changed =
         json!({ "disable_remote_exec": false, "exec": { "commands": [{ "name": "reboot", "args": ["true"] }] } });
@@ -115,7 +115,7 @@ fn tokens_are_granted_individual_commands() {
         r#"key "_rexec" { policy = "write" } event "" { policy = "write" } session "" { policy = "write" }
         agent "" { policy = "read" } node "" { policy = "read" }"#,
     );
-    let run = |token: &str, job: &str| exec(&agent, &[&format!("-token={token}"), job]);
+    let run = |token: &str, job: &str| exec(&agent, &["-wait=20s", &format!("-token={token}"), job]);
 
     let granted = run(greeter, "-name=greet");
     assert!(granted.status.success() && out(&granted).contains(": hi\n==> "), "{granted:?}");

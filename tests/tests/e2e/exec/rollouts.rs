@@ -1,14 +1,14 @@
-//! Selection of targets, timeouts, the summary and health-gated rollouts, on a server and two client agents.
+//! Tests of target selection, timeouts, the summary and health-gated rollouts, on a server and three client agents.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use lictor_tests::Agent;
 use lictor_tests::cluster::{check_state, client, joining, server_of, wait_for_members};
-use lictor_tests::{Agent, until};
 use serde_json::{Value, json};
 
-use super::{command, document, err, exec, nothing_is_left, out};
+use super::{command, document, err, exec, out, wait_for_check, wait_for_cleanup};
 use crate::acl::configured;
 
 /// The nodes that run the service `web`. Each instance is healthy while its [`up_file`] exists.
@@ -38,13 +38,10 @@ fn cluster(directory: &Path) -> Vec<Agent> {
         wait_for_members(agent, &["a", "b", "c", "d"]);
     }
     for node in ["a", "b", "c", "d"] {
-        wait_for_check(&agents[0], node, "passing");
+        wait_for_check(&agents[0], node, "serfHealth", "passing");
+        wait_for_check(&agents[0], node, "up", "passing");
     }
     agents
-}
-
-fn wait_for_check(agent: &Agent, node: &str, status: &str) {
-    until(&format!("the check of {node} is {status}"), || (check_state(agent, node, "up")? == status).then_some(()));
 }
 
 /// Returns one field of each object in a list.
@@ -60,7 +57,7 @@ fn jobs_select_their_targets_and_report_each_node() {
     selectors_limit_the_job(&agents[3]);
     identical_results_are_grouped(&agents[1]);
     timeout_ends_the_command(&agents[2]);
-    nothing_is_left(&agents[0]);
+    wait_for_cleanup(&agents[0]);
 }
 
 fn dry_run_lists_the_targets(agent: &Agent, directory: &Path) {
@@ -102,10 +99,11 @@ fn identical_results_are_grouped(agent: &Agent) {
 }
 
 fn timeout_ends_the_command(agent: &Agent) {
-    let job = document(agent, &["-node=^a$", "-timeout=1s", "echo $$; exec sleep 300"]);
+    // The timeout leaves a busy machine enough time to print the process ID.
+    let job = document(agent, &["-node=^a$", "-timeout=4s", "echo $$; exec sleep 300"]);
     let result = &job["Results"][0];
     assert_eq!((&job["Outcome"], &result["Status"]), (&json!("unsuccessful"), &json!("timed out")), "{job}");
-    assert!(result["Code"] == 124 && result["Seconds"].as_f64().unwrap() >= 1.0, "{job}");
+    assert!(result["Code"] == 124 && result["Seconds"].as_f64().unwrap() >= 4.0, "{job}");
     assert!(!Path::new("/proc").join(result["Output"].as_str().unwrap().trim()).exists(), "{job}");
 }
 
@@ -114,14 +112,15 @@ fn rolling_restart_waits_for_each_node_to_become_healthy() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
     let agents = cluster(directory);
-    // The command stops the node's instance, and prints the instances that are still up. The test starts it again.
+    // The command stops the node's instance and prints the instances that are still up. The test then restarts the
+    // instance.
     let restart = format!("cd {} && rm $LICTOR_NODE_NAME.up && echo [abc].up", directory.display());
     let gated = ["-service-name=web", "-wait-healthy"];
 
     let args = [&["exec", "-format=json", "-wait=20s"], &gated[..], &[&restart]].concat();
     let rollout = command(&agents[3], &args).stdout(Stdio::piped()).spawn().unwrap();
     for node in WEB {
-        wait_for_check(&agents[0], node, "warning");
+        wait_for_check(&agents[0], node, "up", "warning");
         fs::write(up_file(directory, node), "").unwrap();
     }
     let output = rollout.wait_with_output().unwrap();
@@ -130,10 +129,11 @@ fn rolling_restart_waits_for_each_node_to_become_healthy() {
     assert_eq!(column(&job["Results"], "Output"), json!(["b.up c.up\n", "a.up c.up\n", "a.up b.up\n"]));
     assert_eq!(check_state(&agents[0], "c", "up").as_deref(), Some("passing"));
 
-    // Now no instance recovers. The budget tolerates the first failure, and the second one stops the rollout.
+    // This time no instance recovers. `-max-failures=1` tolerates the first failure, and the second one stops the
+    // rollout.
     let job = document(&agents[3], &[&gated[..], &["-health-timeout=500ms", "-max-failures=1", &restart]].concat());
     assert_eq!(column(&job["Results"], "Status"), json!(["unhealthy", "unhealthy"]), "{job}");
     assert_eq!((&job["Outcome"], column(&job["Skipped"], "Node")), (&json!("unsuccessful"), json!(["c"])), "{job}");
     assert!(up_file(directory, "c").exists());
-    nothing_is_left(&agents[0]);
+    wait_for_cleanup(&agents[0]);
 }

@@ -1,31 +1,32 @@
-//! Where Consul 0.7.2 and 1.10 contradict each other: one table, which is played against an agent and stands in `docs/guide/consul.md`.
+//! A table of the cases in which Consul 0.7.2 and 1.10 behave differently. The tests run each case against an agent,
+//! and check that `docs/guide/consul.md` contains the same table.
 
 use lictor_tests::Agent;
 use serde_json::json;
 
 const PAGE: &str = include_str!("../../../docs/guide/consul.md");
 
-/// What decides a contradiction. The first of these that has a say does.
+/// The source that Lictor follows when Consul releases conflict. Earlier variants take precedence over later ones.
 #[derive(Clone, Copy)]
 enum Source {
     /// The documents that define the API.
     Documents,
-    /// Consul 0.7.2, where its clients depend on what it does.
+    /// Consul 0.7.2, in cases where clients of that release depend on its behavior.
     OldClients,
     /// Consul 1.10.
     Today,
 }
 
-/// A contradiction, and a request that shows how it is decided.
+/// A conflict between Consul releases, and a request that demonstrates Lictor's behavior.
 struct Row {
     subject: &'static str,
     lictor: &'static str,
-    /// What the release does that Lictor does not follow.
+    /// The behavior of the Consul release that Lictor does not follow.
     other: &'static str,
     source: Source,
-    /// Method, target and body, separated by blanks.
+    /// The method, target and body, separated by spaces.
     request: &'static str,
-    /// Status of the answer, and a text that it has.
+    /// The expected status code, and a text that the response must contain.
     answer: (u16, &'static str),
 }
 
@@ -118,7 +119,7 @@ const TABLE: &[Row] = &[
 ];
 
 #[test]
-fn each_contradiction_is_decided_as_the_table_says() {
+fn each_conflict_is_resolved_as_the_table_says() {
     let acl = r#"-hcl=acl { enabled = true default_policy = "deny" tokens { initial_management = "root" } }"#;
     let agent = Agent::start(&["-dev", acl]);
     agent.wait_for_leader();

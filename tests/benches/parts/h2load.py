@@ -1,0 +1,102 @@
+"""Drives etcd's gRPC API and Lictor's HTTP API with h2load, and verifies that the requests succeed.
+
+h2load sends the same body with every request, and a gRPC request has its key in the body. Both sides therefore write one key.
+"""
+
+import base64
+import json
+import re
+import subprocess
+import sys
+import tempfile
+from collections.abc import Sequence
+
+from .load import VALUE, Figures
+from .programs import Program
+
+WRITTEN_KEY, READ_KEY = "bench/0", "bench/one"
+GRPC_HEADERS = ("-H", "content-type: application/grpc", "-H", "te: trailers")
+
+
+def field(number: int, text: str) -> bytes:
+    """Encodes a protobuf field of type `bytes`, whose length must fit into one byte."""
+    assert len(text) < 128
+    return bytes([number << 3 | 2, len(text)]) + text.encode()
+
+
+def frame(message: bytes) -> bytes:
+    """Prefixes a message with gRPC's compression flag and length."""
+    return b"\0" + len(message).to_bytes(4, "big") + message
+
+
+def execute(command: Sequence[str], body: bytes | None) -> bytes:
+    """Runs h2load or nghttp with a request body, and returns its output."""
+    with tempfile.NamedTemporaryFile() as file:
+        file.write(body or b"")
+        file.flush()
+        data = [] if body is None else ["-d", file.name]
+        return subprocess.run([*command, *data], check=True, capture_output=True, timeout=600).stdout
+
+
+def h2load(url: str, flags: Sequence[str], body: bytes | None, seconds: int) -> tuple[Figures, int, int]:
+    """Returns the rate, the number of responses and the total size of their bodies. Exits if a request fails at the HTTP level."""
+    output = execute(["h2load", "-t1", f"-D{seconds}", *flags, url], body).decode()
+    summary = re.search(r"([\d.]+) req/s.* (\d+) succeeded, 0 failed, 0 errored.* 0 3xx, 0 4xx, 0 5xx.*\((\d+)\) data", output, re.DOTALL)
+    if not summary or not int(summary[2]):
+        sys.exit(f"requests to {url} have failed:\n{output}")
+    return Figures(float(summary[1])), int(summary[2]), int(summary[3])
+
+
+def http_put(server: Program, connections: int, seconds: int) -> Figures:
+    flags = ["--h1", f"-c{connections}", "-H", ":method: PUT"]
+    return h2load(f"{server.url}/v1/kv/{WRITTEN_KEY}", flags, VALUE.encode(), seconds)[0]
+
+
+def http_get(server: Program, query: str, connections: int, seconds: int) -> Figures:
+    return h2load(f"{server.url}/v1/kv/{READ_KEY}{query}", ["--h1", f"-c{connections}"], None, seconds)[0]
+
+
+def encoded(text: str) -> str:
+    return base64.b64encode(text.encode()).decode()
+
+
+def fill(server: Program) -> None:
+    """Writes the keys that Lictor holds during the benchmark, through etcd's JSON gateway."""
+    keys = [READ_KEY, *(f"bench/{number}" for number in range(10_000))]
+    for first in range(0, len(keys), 128):
+        puts = [{"requestPut": {"key": encoded(key), "value": encoded(VALUE)}} for key in keys[first : first + 128]]
+        if not server.ask("POST", "/v3/kv/txn", {"success": puts}):
+            sys.exit("etcd rejected a transaction that writes the initial keys")
+
+
+def written_revision(server: Program) -> int:
+    """Returns the revision at which the written key last changed. Exits if the key has the wrong value."""
+    (entry,) = json.loads(server.ask("POST", "/v3/kv/range", {"key": encoded(WRITTEN_KEY)}))["kvs"]
+    if entry.get("value") != encoded(VALUE):
+        sys.exit(f"etcd has stored the wrong value: {entry}")
+    return int(entry["mod_revision"])
+
+
+def grpc_put(server: Program, connections: int, streams: int, seconds: int) -> Figures:
+    """Measures Put. A gRPC error has HTTP status 200, so the revision must also advance once per response."""
+    before = written_revision(server)
+    body = frame(field(1, WRITTEN_KEY) + field(2, VALUE))
+    flags = [f"-c{connections}", f"-m{streams}", *GRPC_HEADERS]
+    figures, responses, _ = h2load(f"{server.url}/etcdserverpb.KV/Put", flags, body, seconds)
+    if (advanced := written_revision(server) - before) < responses:
+        sys.exit(f"etcd answered {responses} Puts, but its revision advanced by only {advanced}")
+    return figures
+
+
+def grpc_range(server: Program, is_stale: bool, connections: int, streams: int, seconds: int) -> Figures:
+    """Measures Range. A gRPC error has no body, so each response must be as long as a sample that contains the value."""
+    url = f"{server.url}/etcdserverpb.KV/Range"
+    # Field 7 is `serializable`. Without it, a Range is linearizable.
+    body = frame(field(1, READ_KEY) + (bytes([7 << 3, 1]) if is_stale else b""))
+    sample = execute(["nghttp", *GRPC_HEADERS, url], body)
+    if VALUE.encode() not in sample:
+        sys.exit(f"etcd's response to a Range lacks the value: {sample!r}")
+    figures, responses, size = h2load(url, [f"-c{connections}", f"-m{streams}", *GRPC_HEADERS], body, seconds)
+    if size < responses * len(sample):
+        sys.exit(f"etcd answered {responses} Ranges with {size} bytes, but a successful response has {len(sample)} bytes")
+    return figures
