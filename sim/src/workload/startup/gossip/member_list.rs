@@ -166,7 +166,7 @@ impl MemberList {
                 self.broadcasts[0] = Some(message_of(&new.record, from));
             }
         }
-        self.store(Some(&old), new);
+        self.store(Some(old), new);
     }
 
     /// Stores a member, and reports the change of its status or profile.
