@@ -11,6 +11,7 @@ use lictor_api::Question;
 use lictor_api::body_writer::{LongBody, Room};
 use lictor_api::response::{HttpResponse, set_meta};
 use lictor_core::api::{Read, ReadMeta, Reply, Response};
+use lictor_core::id::Index;
 
 /// The maximum number of cached responses. Each has a body of at most one chunk, and fewer than
 /// [`lictor_core::api::LONG`] rows.
@@ -22,9 +23,11 @@ pub(crate) struct WatcherResponses(Mutex<VecDeque<Arc<Serialized>>>);
 
 struct Serialized {
     question: Question,
-    source: Response,
-    /// The HTTP response, or `None` if its body exceeds one chunk.
-    response: Option<HttpResponse>,
+    /// The index of the result.
+    index: Index,
+    /// The rows and their HTTP response, or `None` if the body exceeds one chunk. Keeping the rows of such a response
+    /// could hold many megabytes after the last query has ended.
+    short: Option<(Response, HttpResponse)>,
 }
 
 impl WatcherResponses {
@@ -36,13 +39,19 @@ impl WatcherResponses {
             return convert_short(question, reply);
         };
         let cached = self.lock().iter().find(|cached| cached.question == *question).cloned();
-        if let Some(cached) = cached.filter(|cached| have_same_rows(&cached.source, source)) {
-            let mut response = cached.response.clone()?;
-            set_meta(&mut response, meta);
-            return Some(response);
+        match cached.as_deref() {
+            Some(Serialized { short: Some((rows, response)), .. }) if have_same_rows(rows, source) => {
+                let mut response = response.clone();
+                set_meta(&mut response, meta);
+                return Some(response);
+            }
+            // A wrong guess is harmless, because the caller's path for large responses handles any size.
+            Some(Serialized { short: None, index, .. }) if *index == meta.index => return None,
+            _ => {}
         }
         let response = convert_short(question, reply);
-        self.insert(Serialized { question: question.clone(), source: source.clone(), response: response.clone() });
+        let short = response.clone().map(|response| (source.clone(), response));
+        self.insert(Serialized { question: question.clone(), index: meta.index, short });
         response
     }
 
@@ -99,7 +108,6 @@ fn have_same_rows(one: &Response, other: &Response) -> bool {
 mod tests {
     use bytes::Bytes;
     use lictor_core::api::catalog::Node;
-    use lictor_core::id::Index;
 
     use super::*;
 
@@ -142,6 +150,14 @@ mod tests {
         assert!(cache.convert(&question("stale"), &long).is_none());
         assert!(cache.convert(&question("stale"), &long).is_none());
         assert!(cache.convert(&question("stale"), &Ok(nodes("a", 8))).is_some());
+    }
+
+    #[test]
+    fn rows_of_a_long_response_are_not_kept() {
+        let (cache, long) = (WatcherResponses::default(), Ok(nodes(&"n".repeat(100_000), 7)));
+        assert!(cache.convert(&question("stale"), &long).is_none());
+        let Ok(Response::Nodes(read)) = &long else { unreachable!() };
+        assert_eq!(Arc::strong_count(&read.value[0]), 1);
     }
 
     #[test]
