@@ -43,17 +43,18 @@ impl Agent {
 
         let batch = self.read_changes(ticket, authority, (until, meta), has_turn);
         if !self.calls.is_offloaded(ticket) {
-            self.settle_changes(ticket, batch, meta, Some(authority));
+            self.settle_changes(ticket, batch, index, meta, Some(authority));
         }
     }
 
     /// Answers, blocks or queues a stream read after its evaluation. The read never blocks if its batch comes from an
     /// earlier state of the store, because blocking could miss a change. `authority` is `None` if the caller's
-    /// permissions are already being watched.
+    /// permissions are already being watched. `read_at` is the index of the state that was read.
     pub(super) fn settle_changes(
         &mut self,
         ticket: Ticket,
         batch: Option<Batch>,
+        read_at: Index,
         meta: ReadMeta,
         authority: Option<&Authority>,
     ) {
@@ -66,7 +67,7 @@ impl Agent {
         // A queued read already counts towards the limit on blocked queries.
         let room = if has_turn { Ok(()) } else { self.calls.check_blocked(self.cx.config.limits.blocked_queries) };
         match (batch, room) {
-            (Some(batch), _) if !batch.events.is_empty() || until <= now && batch.position.index == index => {
+            (Some(batch), _) if !batch.events.is_empty() || until <= now && batch.position.index == read_at => {
                 let meta = ReadMeta { index: batch.position.index, ..meta };
                 self.calls.reply(ticket, Ok(Response::Changes(Read { meta, value: Box::new(batch) })));
             }

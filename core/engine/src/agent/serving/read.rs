@@ -148,7 +148,7 @@ impl Agent {
                 self.settle_read(ticket, evaluation, until, None);
             }
             Outcome::Changes(batch, meta) => match waiting {
-                Some((ticket, _)) => self.settle_changes(ticket, batch, meta, None),
+                Some((ticket, read_at)) => self.settle_changes(ticket, batch, read_at, meta, None),
                 None => self.free_in_background(batch),
             },
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{Lone, put};
+use crate::api::changes::{self, Position, Selection};
 use crate::api::txn::{KvOp, Verb};
 use crate::api::{Consistency, ReadOptions, Reply, Request, Response, kv, txn};
 use crate::id::Index;
@@ -101,4 +102,19 @@ fn outdated_result_is_not_shared() {
     lone.put("a/newer", "1");
     run_tasks(&mut lone);
     assert_eq!([first, second].map(|id| rows(lone.reply(id))), [Some(KEYS + 1), Some(KEYS + 2)]);
+}
+
+#[test]
+fn stream_read_past_its_deadline_does_not_chase_later_writes() {
+    let mut lone = agent();
+    let position = Position::of_index(lone.agent.store().visible_index());
+    // No journal exists yet, so only a search shows that this write is irrelevant.
+    lone.put("b", "1");
+    let read_at = lone.agent.store().visible_index();
+    let selection = Selection::new(Vec::new(), vec!["a/".into()], &[]).unwrap();
+    let id = lone.call(changes::Request::new(selection, Some(position), Consistency::Default));
+    lone.put("b", "2");
+    assert_eq!(run_tasks(&mut lone), 1);
+    let Some(Ok(Response::Changes(read))) = lone.reply(id) else { panic!("the read was not answered") };
+    assert_eq!((read.value.events.len(), read.value.position.index()), (0, read_at));
 }

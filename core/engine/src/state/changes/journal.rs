@@ -4,8 +4,10 @@
 //! The journal is neither replicated nor persisted. It exists only while the server is serving streams. If the journal
 //! is lost, streams still work, but they receive merged changes.
 
-use std::collections::VecDeque;
+use std::cmp::Ordering;
 use std::sync::Arc;
+
+use imbl::Vector;
 
 use crate::api::changes::Selection;
 use crate::api::kv::Key;
@@ -56,7 +58,8 @@ pub(super) struct Record {
 /// The changes to keys and services after the index `floor`, oldest first.
 #[derive(Clone, Debug)]
 pub(crate) struct Journal {
-    records: VecDeque<Record>,
+    /// The records. Each background read clones the journal on the agent's thread, so cloning must take constant time.
+    records: Vector<Record>,
     floor: Index,
     /// The total size of `records`.
     size: usize,
@@ -72,7 +75,7 @@ impl Journal {
     /// Creates an empty journal that starts at the store's current index.
     pub(crate) fn new(store: &Store) -> Self {
         let floor = store.visible_index();
-        Self { records: VecDeque::new(), floor, size: 0, unannounced: 0, catalog: None, expires: Instant::ZERO }
+        Self { records: Vector::new(), floor, size: 0, unannounced: 0, catalog: None, expires: Instant::ZERO }
     }
 
     /// Extends the journal's lifetime to cover a read whose deadline is `until`.
@@ -166,7 +169,8 @@ impl Journal {
 
     /// Returns all records after `index`, or `None` if the journal does not reach back that far.
     pub(super) fn after(&self, index: Index) -> Option<impl Iterator<Item = &Record>> {
-        let first = self.records.partition_point(|record| record.index <= index);
-        (index >= self.floor).then(|| self.records.range(first..))
+        let (Ok(first) | Err(first)) =
+            self.records.binary_search_by(|record| record.index.cmp(&index).then(Ordering::Less));
+        (index >= self.floor).then(|| (first..self.records.len()).map(|position| &self.records[position]))
     }
 }
