@@ -61,8 +61,9 @@ impl Answer {
         Err(Error::Status { status: self.status, text })
     }
 
-    /// Returns the body if the status is 200, or `None` if it is 404. Any other status is an error. As in Consul's
-    /// client for reads, the error includes the response text only if that text explains why the request is invalid.
+    /// Returns the body if the status is 200, or `None` if it is 404. Any other status is an error. The error omits the
+    /// response text, unless the text explains why the request is invalid. Consul's client does the same when it reads
+    /// keys.
     pub fn found(self) -> Result<Option<Bytes>, Error> {
         if self.status == StatusCode::NOT_FOUND { Ok(None) } else { self.ok().map(Some).map_err(Error::without_text) }
     }
@@ -156,7 +157,8 @@ impl Client {
         Self::of(Target::within(agent), None, token, datacenter, stale)
     }
 
-    /// Returns the typed client. Its errors convert into [`Error`].
+    /// Returns the underlying `api_client::Client`, which has typed methods for the API's endpoints. Its errors convert
+    /// into [`Error`].
     #[must_use]
     pub const fn api(&self) -> &api_client::Client {
         &self.api
@@ -171,7 +173,8 @@ impl Client {
         Ok(runtime()?.block_on(request(&self.api).into_future())?)
     }
 
-    /// Sends a request to a path under `/v1/`, ignoring `-stale`. Use this method for concurrent requests.
+    /// Sends a request to a path under `/v1/`, ignoring `-stale`. Unlike `get` and `put`, this method is async, so
+    /// several requests can run concurrently.
     pub async fn ask(
         &self,
         method: &Method,

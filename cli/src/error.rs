@@ -17,8 +17,8 @@ impl CommandError {
     }
 }
 
-/// Returns the exit status like [`status`], but prints the error to standard output. Consul 0.7's non-HTTP commands
-/// print their errors there, and programs rely on that.
+/// Like [`status`], but prints the error to standard output. This matches the Consul 0.7 commands that used RPC instead
+/// of HTTP. Existing programs expect the errors of those commands on standard output.
 pub(crate) fn status_on_stdout(done: Result<(), CommandError>) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,

@@ -34,7 +34,8 @@ fn unreachable_agent(message: &str) -> Option<String> {
     })
 }
 
-/// Returns whether `message` is about `refusal`, and not about a later failure.
+/// Returns whether the error `message` describes the rejected request `refusal`. The command may instead have continued
+/// after the rejection and failed for another reason.
 fn is_reported(refusal: &Refusal, message: &str) -> bool {
     let text = refusal.text.trim();
     message.contains(&format!("response code: {}", refusal.status.as_u16()))

@@ -140,7 +140,8 @@ fn read_option(
     Ok(())
 }
 
-/// Skips a Consul option that Lictor does not support. Fails unless the option's value matches Lictor's fixed behavior.
+/// Consumes a Consul option that Lictor does not support. The option is ignored if its value asks for what Lictor does
+/// anyway. Any other value is an error.
 fn skip_missing(
     option: &MissingOption,
     value: Option<&str>,

@@ -20,8 +20,8 @@ pub struct Terms {
     /// How long a lock stays unavailable if its session ends without releasing it. `None` selects the servers' default
     /// of 15 s.
     pub lock_delay: Option<Duration>,
-    /// The limit on consecutive failures. When the limit is reached, the client stops waiting for the lock, or stops
-    /// holding it. Attempts are one second apart.
+    /// The maximum number of consecutive retries after a failed request, one second apart. When the retries run out, a
+    /// waiting client gives up, and a holder treats the lock as lost.
     pub retries: u32,
 }
 
@@ -84,7 +84,8 @@ pub enum Error {
     /// The key's flags show that the key is used for another purpose.
     #[error("Existing key does not match {0} use")]
     Conflict(LockKind),
-    /// This client could not acquire its contender key, which is stored under the semaphore's prefix.
+    /// This client could not register as a contender for the semaphore. A contender registers by locking its own key
+    /// under the semaphore's prefix.
     #[error("failed to make contender entry")]
     NoContender,
     /// The semaphore's stored holder limit differs from this client's limit.
@@ -143,8 +144,8 @@ pub trait LockClient: Sized {
     /// Waits until the session has acquired the lock or `cancelled` completes.
     async fn wait(&self, session: &str, cancelled: Pin<&mut impl Future<Output = ()>>) -> Result<Acquisition, Error>;
 
-    /// Waits until the index of the lock's keys exceeds `index`. If `index` is 0, does not wait. Returns whether the
-    /// session holds the lock, together with the current index.
+    /// Returns whether `session` holds the lock, and the current index of the lock's keys. This is a blocking query: it
+    /// first waits for the keys to change after `index`. Pass 0 to skip the wait.
     async fn holds(&self, session: &str, index: u64) -> Result<(bool, u64), client::Error>;
 
     /// Releases the session's lock.

@@ -22,8 +22,8 @@ use crate::{joined, parts};
 /// The maximum size of the state in an archive, in bytes.
 const LIMIT: u64 = 1 << 20;
 
-/// Runs log recovery twice. The first run uses the input as a log segment. The second run uses a segment of valid
-/// frames, with the input's parts as the frame bodies.
+/// Fuzzes log recovery. First recovers from the raw input as a log segment. Then splits the input into parts, wraps
+/// each part in a valid frame, and recovers from those frames.
 pub(crate) fn log(input: &[u8]) {
     recover(input);
     let mut segment = b"LICTORWL".to_vec();
@@ -63,9 +63,9 @@ pub(crate) fn log_seeds() -> Vec<Vec<u8>> {
     vec![joined([first.clone()]), joined([first, wire::encode(&none)])]
 }
 
-/// Decodes the input as commands and applies them to a store. Then writes a snapshot of the store and reads it back.
-/// The read may fail only if the input had a command that no server would propose, such as the registration of a node
-/// without a name.
+/// Decodes the input as commands and applies them to a store. Then writes a snapshot of the store and reads it back. A
+/// failed read is tolerated, because the input may contain commands that no server would propose, such as registering a
+/// node without a name.
 pub(crate) fn commands(mut input: &[u8]) {
     let mut store = Store::default();
     store.note_applied(Index(1));
@@ -110,8 +110,8 @@ pub(crate) fn command_seeds() -> Vec<Vec<u8>> {
     encoded.iter().cloned().chain([encoded.concat()]).collect()
 }
 
-/// Decodes two snapshots. The first is the input itself. The second consists of valid chunks, with the input's parts as
-/// their payloads.
+/// Fuzzes the snapshot decoder. First decodes the raw input. Then splits the input into parts, wraps each part in a
+/// valid chunk, and decodes those chunks.
 pub(crate) fn snapshot(input: &[u8]) {
     decode(input);
     let version = image::Encoder::new(Bytes::new(), Store::default(), 1).next().expect("a first piece");
@@ -156,8 +156,8 @@ fn image(store: Store) -> lictor_core::api::snapshot::Image {
     snapshots::image(&meta, store, 200)
 }
 
-/// Verifies two archives. The first is the input itself. The second is a valid archive that holds the input as its
-/// state.
+/// Fuzzes archive verification. First verifies the raw input. Then wraps the input in a valid archive, as the archived
+/// state, and verifies that archive.
 pub(crate) fn archive(input: &[u8]) {
     verify(input);
     verify(&valid_archive(input).expect("memory can be written"));

@@ -26,7 +26,7 @@ use tokio::task::JoinHandle;
 /// The number of closed-loop writers. The initial fill uses a multiple of this number.
 const WRITERS: u64 = 16;
 
-/// The number of servers in the cluster, excluding the server that joins and leaves.
+/// The number of permanent servers. The benchmark temporarily adds one more server to measure a snapshot transfer.
 const INITIAL_MEMBERS: usize = 3;
 
 struct Parameters {

@@ -22,8 +22,8 @@ pub(crate) const ENTRANCE: u8 = b'E';
 /// The timeout for a whole exchange.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The label for exporting TLS keying material. Both sides derive the same secret from this label. The secret is used
-/// to prove possession of a gossip key.
+/// The label for exporting keying material from the TLS session. The export gives both sides the same secret, which is
+/// used to prove possession of a gossip key.
 const KEY_PROOF_LABEL: &[u8] = b"EXPORTER-lictor-auto-encrypt";
 
 async fn write_message(stream: &mut (impl AsyncWrite + Unpin), message: &[u8]) -> io::Result<()> {

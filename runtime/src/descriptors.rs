@@ -11,11 +11,13 @@ use rustix::process::{Resource, getrlimit};
 /// checks and commands.
 const RESERVE: usize = 96;
 
-/// The maximum size of the descriptor reserve, which applies when the process's descriptor limit is high. This size is
-/// enough for all checks and commands that may run at the same time.
+/// The maximum number of descriptors reserved for uses other than connections. The reserve reaches this size if the
+/// process's descriptor limit is high. It is then large enough for all checks and commands that may run at the same
+/// time.
 const MAX_RESERVE: usize = 768;
 
-/// The total number of parts in the descriptor budget. The shares together use [`TAKEN`] of these parts.
+/// The number of equal parts into which the descriptor budget is divided. [`TAKEN`] of these parts are assigned to
+/// sockets.
 const PARTS: usize = 64;
 const TAKEN: usize = 58;
 
@@ -45,7 +47,8 @@ pub enum Share {
 }
 
 impl Share {
-    /// The table of all shares. Each row holds the share, the number of parts that it gets, and its maximum size.
+    /// The descriptor budget for each kind of socket. Each row holds the kind, its number of parts out of `PARTS`, and
+    /// its maximum number of descriptors.
     const ALL: [(Self, usize, usize); 8] = [
         (Self::Http, 24, MAX_HTTP),
         (Self::Server, 14, 16_384),
@@ -73,7 +76,7 @@ impl Share {
         }
     }
 
-    /// Returns the size of this share for a limit of `limit` descriptors.
+    /// Returns the number of descriptors in this share, given the process's descriptor `limit`.
     fn of(self, limit: usize) -> usize {
         let (_, parts, most) =
             Self::ALL.into_iter().find(|(share, ..)| *share == self).expect("`Share::ALL` lists every share");

@@ -15,9 +15,11 @@ use crate::error::describe;
 use crate::process::{Group, shell};
 use crate::task_tracker::TaskTracker;
 
-/// The shell script that leads the process group. The script runs the command `$1` with the shell `$0`, reports the
-/// exit code on standard error, and then kills the group. The agent cannot safely kill the group itself, because the
-/// group's ID may be reused once the agent has reaped the leader.
+/// The wrapper script for a discovery command. It runs the command `$1` with the shell `$0`, prints the exit code to
+/// standard error, and then kills its own process group.
+///
+/// The agent cannot safely kill that group. The script is the group leader, so the group's ID may be reused once the
+/// agent has reaped the script.
 const SUPERVISOR: &str = r#""$0" -c "$1"; printf '\nlictor-exit-code=%d\n' "$?" >&2; kill -s KILL 0"#;
 
 /// The text that precedes the exit code in the output of [`SUPERVISOR`].

@@ -185,10 +185,10 @@ struct Worker {
     /// The tasks that were received but have not started.
     pending: VecDeque<Task>,
     events: Sender<Event>,
-    /// The hook that lets this thread run the agent while the agent is idle.
+    /// A hook for running an idle agent directly on the log thread, which avoids waking the agent's thread.
     inline: Option<Arc<dyn Inline>>,
-    /// The number of inputs that this thread has sent to the agent. This count ensures that an input handled on this
-    /// thread never overtakes a queued input.
+    /// The number of inputs that the log thread has sent to the agent. The thread may bypass the agent's queue only
+    /// after the agent has received this many inputs, so that inputs stay in order.
     answers: u64,
     abort: Arc<AtomicBool>,
     /// Whether the last report to the agent said that the disk is full.

@@ -64,8 +64,11 @@ pub(crate) struct Driver {
     stopping: Option<Stopping>,
 }
 
-/// The state of a graceful shutdown. `finished_by` is the deadline for unfinished work. All disk writes up to `flushed`
-/// must become durable by the deadline `at_latest`.
+/// The state of a graceful shutdown.
+///
+/// - `flushed` is the last disk write that must become durable before the agent stops.
+/// - `at_latest` is the deadline for those disk writes.
+/// - `finished_by` is the deadline for other unfinished work.
 #[derive(Clone, Copy)]
 struct Stopping {
     flushed: WriteSeq,
@@ -112,7 +115,7 @@ impl Driver {
         }
     }
 
-    /// Carries out the outputs of a new agent.
+    /// Carries out the outputs that the agent produced during its creation.
     pub(crate) fn start(&mut self) {
         // The first call enables the recording of operations.
         drop(self.agent.drain_operations());
@@ -155,8 +158,12 @@ impl Driver {
         self.written == self.durable && self.agent.open_calls().1 == 0 && self.has_no_backlog()
     }
 
-    /// Returns whether the agent is waiting only for the write `seq`, with at most one open call. `queued` is the
-    /// number of inputs that the disk thread has sent, and the agent must have received all of them.
+    /// Returns whether the agent is idle apart from waiting for the disk write `seq`. All of these conditions must
+    /// hold:
+    ///
+    /// - `seq` is the latest submitted write.
+    /// - The agent has at most one open call and no backlog.
+    /// - The agent has received every input from the disk thread. `queued` is the number of inputs sent.
     pub(crate) fn awaits_only(&self, seq: WriteSeq, queued: u64) -> bool {
         (self.written, self.log_inputs) == (seq, queued) && self.agent.open_calls().1 <= 1 && self.has_no_backlog()
     }

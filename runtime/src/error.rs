@@ -74,7 +74,7 @@ pub enum StartError {
         /// The details of the corruption, including its file and offset.
         corrupt: Corrupt,
     },
-    /// Other persisted state is corrupt, or `raft/peers.json` cannot be parsed.
+    /// Persisted state other than the raft log is corrupt, or `raft/peers.json` cannot be parsed.
     #[error("cannot start from the data directory {}: {why}", path.display())]
     Refused {
         /// The data directory.

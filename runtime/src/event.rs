@@ -28,8 +28,8 @@ pub(crate) enum Event {
     Input(Input),
     /// A request for statistics, with the channel for the response.
     Statistics(oneshot::Sender<Statistics>),
-    /// A wake-up for the agent's thread. It is sent when another thread has run the agent and the agent's next timeout
-    /// has become earlier.
+    /// A signal that makes the agent's thread recompute how long to sleep. Another thread sends it after running the
+    /// agent, if the agent's next timeout is now earlier.
     Wake,
     /// A request for a graceful shutdown.
     Shutdown,
@@ -43,8 +43,10 @@ pub(crate) trait Inline: Debug + RefUnwindSafe + Send + Sync {
     /// Handles a call if the agent is idle. Otherwise returns the event, which the caller must queue.
     fn try_call(&self, event: Event) -> Option<Event>;
 
-    /// Reports a durable write directly to the agent, and returns whether the write was reported. This requires that
-    /// the agent is idle and has received all earlier inputs from the disk thread. `queued` is the number of those
-    /// inputs.
+    /// Tries to tell the agent directly, without queuing, that the write `seq` is durable. Returns whether that
+    /// succeeded.
+    ///
+    /// `queued` is the number of inputs that the disk thread has sent so far. The agent must have received all of them,
+    /// and must be idle.
     fn try_persisted(&self, seq: WriteSeq, queued: u64) -> bool;
 }

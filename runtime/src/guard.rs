@@ -75,8 +75,8 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Creates a guard that runs `program`. When that program's first argument is [`COMMAND`], it must pass its
-    /// arguments to [`run`].
+    /// Creates a guard that uses `program` as the guard process. The program must call [`run`] with its remaining
+    /// arguments whenever its first argument is [`COMMAND`].
     #[must_use]
     pub fn new(program: impl Into<PathBuf>) -> Self {
         Self { program: program.into(), files: None }
@@ -148,8 +148,8 @@ pub struct Order<'a> {
     pub input: Option<BorrowedFd<'a>>,
 }
 
-/// A command that runs under a guard. Dropping this value kills the command's process group, unless `wait` has already
-/// returned the exit status. In that case, the remaining processes keep running.
+/// A command that runs under a guard. Dropping this value normally kills the command's process group. Once `wait` has
+/// returned the exit status, dropping the value leaves the group's remaining processes running.
 #[derive(Debug)]
 pub struct Guarded {
     guard: Option<Child>,

@@ -133,7 +133,8 @@ impl Handle {
         answer.await.ok()
     }
 
-    /// Sends the state of scheduled snapshots to the agent, which gossips it. A stopped agent ignores the report.
+    /// Reports the status of scheduled backups to the agent, which gossips the status. A stopped agent ignores the
+    /// report.
     pub fn report_backups(&self, report: lictor_core::backup::Report) {
         let _ = self.events.send(Event::Input(Input::Backups(report)));
     }

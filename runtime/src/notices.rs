@@ -23,8 +23,8 @@ pub(crate) struct NoticeLog {
     tokens_changed: Index,
     /// The tokens that have already been examined for warnings, with their modify indexes.
     named_tokens: BTreeMap<String, Index>,
-    /// The index of the last known snapshot restore. That restore needs no log line, because it was already logged or
-    /// happened before startup.
+    /// The index of the last snapshot restore that the logger has seen. It prevents logging a restore twice, or logging
+    /// a restore from before startup.
     restored_at: Index,
 }
 
@@ -107,7 +107,8 @@ impl NoticeLog {
         }
     }
 
-    /// Logs a new snapshot restore, and warns if this agent's tokens are not in the snapshot.
+    /// Logs a snapshot restore, if one has happened since the last call. In the primary datacenter, also warns if this
+    /// agent's tokens are missing from the snapshot.
     pub(crate) fn log_restoration(&mut self, view: &View) {
         let (store, config) = (view.store(), view.config());
         let index = store.restored_at();

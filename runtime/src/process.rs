@@ -43,8 +43,8 @@ static STARTING: RwLock<()> = RwLock::new(());
 /// Environment variables as pairs of name and value.
 type Env = [(String, String)];
 
-/// A process group. Its ID cannot be reused yet, because the group's leader has not been reaped. Dropping this value
-/// kills all processes in the group.
+/// A process group whose leader has not been reaped. The OS cannot reuse the group's ID until the leader is reaped.
+/// Dropping this value kills all processes in the group.
 pub(crate) struct Group {
     leader: Option<Leader>,
     /// Whether the group has been signalled to terminate. If so, its remaining processes are killed when the leader

@@ -149,8 +149,8 @@ impl OnDisk<'_> {
         self.directory.join(name)
     }
 
-    /// Adds the names of all files in a directory to `names`, descending `depth` levels into subdirectories. Deeper
-    /// directories are listed as if they were files. So is every other entry that is not a directory.
+    /// Adds the names of all files in a directory to `names`, descending `depth` levels into subdirectories.
+    /// Directories beyond that depth, symbolic links and special files are all listed as if they were regular files.
     fn list(&mut self, folder: &str, depth: usize, names: &mut Vec<FileName>) -> Result<(), StartError> {
         let path = self.path(folder);
         let failed = || StartError::io("read the directory", &path);

@@ -20,7 +20,7 @@ const MAX_PENDING: usize = 256;
 /// The timeout for a lookup.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A host as users write it, without brackets.
+/// An IP address or host name, parsed from user input. IPv6 addresses are written without brackets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Host<'a> {
     Ip(IpAddr),

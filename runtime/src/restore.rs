@@ -95,8 +95,10 @@ impl DataDir {
         inspect(&self.path)
     }
 
-    /// Reads the persisted state, and repairs the files so that they can be written again. The log is read only if
-    /// `server` is set. The result includes the server's ID, which is newly generated if the end of the log was lost.
+    /// Reads the persisted state, and repairs the files so that they can be written again. The raft log is read only if
+    /// `server` is set.
+    ///
+    /// Returns the state, the files and the server's ID. A server that has lost the end of its log gets a new ID.
     /// Dropping the returned files releases the directory's lock.
     pub(crate) fn restore(self, quota: Quota, server: bool) -> Result<(Recovered, Files, PeerId), StartError> {
         let ballast = Ballast::if_needed(&self.path).filter(|_| server);

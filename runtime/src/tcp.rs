@@ -28,8 +28,8 @@ pub(crate) use outbound::Peers;
 pub(crate) use protection::Protection;
 pub(crate) use server_port::ServerPort;
 
-/// How long a connection stays open for remaining replies. The period starts when the side that opened the connection
-/// shuts it down.
+/// How long a connection stays open after its initiator has finished sending. The delay lets the remaining replies
+/// arrive.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// The idle time before TCP keepalive probes start. The probes detect peers that have vanished.

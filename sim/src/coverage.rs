@@ -9,7 +9,8 @@ use crate::fault::{KINDS, Needs};
 use crate::scenario::ScenarioName;
 use crate::stats::{Counts, Stats};
 
-/// The fault counters that may stay at zero. These kinds of damage are rare or need a gossip pool.
+/// The fault counters that are exempt from the coverage requirement. They count events that are rare or that occur only
+/// in a gossip pool.
 const RARE_DAMAGE: [&str; 5] = ["all servers replaced", "left", "crashed while leaving", "harmless", "undetectable"];
 
 /// The enums that require full coverage: every variant must occur in some run. Other enums, such as errors, also have
@@ -36,8 +37,8 @@ pub fn unreached() -> Vec<&'static str> {
     missed.filter(counts).collect()
 }
 
-/// Returns the names of the counters that the scenario failed to exercise. These counters are required, but are zero in
-/// `stats`. Covering all counters takes about 50 seeds, or about 200 seeds for the `members` scenario.
+/// Returns the names of the scenario's required counters that are still zero in `stats`. Covering all counters takes
+/// about 50 seeds, or about 200 seeds for the `members` scenario.
 #[must_use]
 pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
     let mut counts: Vec<(&str, Counts)> = vec![("clients", vec![("operations", stats.operations())])];

@@ -45,8 +45,8 @@ pub struct Scenario {
     /// Maximum duration of a pause or partition. Set only in scenarios where these faults can last much longer than an
     /// election.
     long_ms: Option<u64>,
-    /// How often plans use small limits: `Some(n)` means one plan in `n`. Small limits make the agents compact their
-    /// logs frequently.
+    /// The share of plans that use small snapshot limits, so that agents compact their logs frequently. `Some(n)` means
+    /// one plan in `n`.
     small_in: Option<u64>,
     /// Minimum size of a snapshot chunk. Scenarios with a larger store need larger chunks, or transfers would take too
     /// long.
@@ -73,8 +73,8 @@ impl Scenario {
     }
 }
 
-/// The default frequency of access control: one seed in this many enables it. The default applies if the scenario name
-/// has no `+acl` suffix.
+/// The odds that a seed enables access control, as one in this number. A scenario name with the `+acl` suffix enables
+/// access control for every seed.
 const ACCESS_CONTROL_IN: u64 = 4;
 
 /// The number of client agents in a scenario.

@@ -204,8 +204,7 @@ counts! {
         rejoined: "rejoined",
         /// Disk damage that had no effect.
         harmless: "harmless",
-        /// Skipped damage to the most recent writes. The simulator did not inject this damage, because no agent could
-        /// have detected it.
+        /// Damage to the most recent writes that the simulator undid, because no agent could have detected it.
         unnoticed: "undetectable",
         /// Disks that lost writes after confirming them.
         lies: "disks lost synced writes",

@@ -80,7 +80,7 @@ impl Plan {
         self.faults.iter().try_for_each(|fault| fault.check(self.hosts.len(), &available))
     }
 
-    /// Returns the prerequisites for faults that this plan provides, such as an operator or a gossip pool.
+    /// Returns the features of this plan that faults may require, such as an operator or a gossip pool.
     pub(crate) fn available(&self) -> Vec<Needs> {
         let mut available = Vec::new();
         available.extend(self.has("operator").then_some(Needs::Operator));

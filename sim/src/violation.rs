@@ -54,8 +54,8 @@ pub struct Violation {
 pub enum Subject {
     /// A datacenter, numbered from 0. The summary omits events from other datacenters.
     Datacenter(usize),
-    /// A host, numbered from 0. The first two hosts among the subjects are the suspects. The summary looks for events
-    /// about the other subjects on these two hosts.
+    /// A host, numbered from 0. The first two hosts that a violation lists are the suspects. The failure summary
+    /// searches the suspects' events for the violation's other subjects.
     Host(usize),
     /// A raft server. A server's number differs from its host's number if the host has been replaced. Reports convert
     /// this subject to `Host`.
@@ -64,8 +64,8 @@ pub enum Subject {
     Term(Term),
     /// A log entry. The summary shows which hosts committed, stored and truncated the entry.
     Entry(Index),
-    /// A log entry that was applied by the first host among the subjects. The summary shows when that host committed
-    /// the entry.
+    /// A log entry that the violation's first `Host` subject applied. The summary shows when that host committed the
+    /// entry.
     Applied(Index),
     /// A log entry that should not exist. The summary shows when the entry was first appended and committed.
     Duplicate(Index),

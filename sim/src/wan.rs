@@ -75,8 +75,8 @@ pub(crate) struct Datacenters {
     plan: WanPlan,
     pub(crate) worlds: Vec<World>,
     rng: Rng,
-    /// The datacenter that will have its name claimed by the newcomer. The newcomer starts once all other datacenters
-    /// know this datacenter.
+    /// The datacenter that the newcomer, a server from an unrelated cluster, will impersonate. The newcomer starts once
+    /// all other datacenters know the real one.
     taken_name: Option<usize>,
     /// The server that has claimed an existing datacenter's name. Its datacenter number is `worlds.len()`.
     newcomer: Option<Newcomer>,

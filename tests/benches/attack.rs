@@ -25,8 +25,8 @@ use std::time::{Duration, Instant};
 
 use lictor_tests::{Agent, Http, until};
 
-/// The numbers of attackers. `SLOW` is the number for each kind of slow request, `UNREAD` for each kind of unread
-/// response, and `UNFINISHED` for incomplete bodies.
+/// The number of connections for each kind of slow request. Likewise, `UNREAD` connections never read each kind of
+/// large response, and `UNFINISHED` connections send an incomplete body.
 const SLOW: usize = 2_000;
 const UNREAD: usize = 150;
 const UNFINISHED: usize = 200;
@@ -124,7 +124,7 @@ fn read_repeatedly(address: SocketAddr, target: &'static str) -> impl FnMut() + 
     }
 }
 
-/// Calls `begin` to create a step, and spawns a thread that repeats the step until `stop` is set.
+/// Spawns a thread that calls a closure repeatedly until `stop` is set. `begin` creates that closure.
 fn attack<S: FnMut() + Send + 'static>(stop: &Arc<AtomicBool>, begin: impl FnOnce() -> S) -> thread::JoinHandle<()> {
     let (stop, mut step) = (Arc::clone(stop), begin());
     thread::spawn(move || {

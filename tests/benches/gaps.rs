@@ -191,8 +191,8 @@ fn narrow_token(agent: &Agent) -> String {
     token["SecretID"].as_str().expect("a secret").to_owned()
 }
 
-/// Returns operations that read the keys numbered below 200,000. Their results come close to the size limit of a
-/// transaction's results.
+/// Returns transaction operations that read all keys numbered below 200,000. The combined result is close to a
+/// transaction's result size limit.
 fn get_trees() -> Vec<Value> {
     let prefixes = (0..PARTS).flat_map(|part| ["00", "01"].map(|digits| format!("bench/{part}/{digits}")));
     prefixes.map(|prefix| json!({ "KV": { "Verb": "get-tree", "Key": prefix } })).collect()
@@ -279,8 +279,8 @@ fn write_keys(agent: &Agent, keys: impl Iterator<Item = usize>, operation: impl 
     });
 }
 
-/// Prints how much a request delays the writes through each agent. Keeps observing writes for the duration `after` once
-/// the request has ended. `request` returns the size of its response.
+/// Runs `request` while writing through each agent, and prints the longest pause in those writes. `request` returns the
+/// size of its response. `after` is how long the measurement continues once the request has ended.
 fn measure(agents: &[&Agent], name: &str, after: Duration, request: impl FnOnce() -> usize) {
     let loads: Vec<_> = agents.iter().map(|agent| Load::by(Client::new(agent), "load")).collect();
     thread::sleep(Duration::from_millis(100));

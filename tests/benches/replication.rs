@@ -25,7 +25,7 @@ acl { enabled = true default_policy = "deny" tokens { initial_management = "root
 /// The number of connections that create the tokens.
 const WRITERS: usize = 32;
 
-/// The number of secondary datacenters that replicate, one after the other.
+/// The number of measurements. Each one starts a new secondary datacenter, which replicates all tokens.
 const ROUNDS: usize = 5;
 
 fn main() {

@@ -15,8 +15,8 @@ use crate::http::{Answer, Http};
 pub struct Client {
     address: SocketAddr,
     token: String,
-    /// The open connection, and the test step in which it was last used. The connection may have broken in any later
-    /// step, because a broken connection is detected only by the next request.
+    /// The open connection, and the test step in which it was last used. Only the next request detects a broken
+    /// connection, so the break may have happened in any step since that use.
     connection: Option<(Http, usize)>,
     step: Arc<AtomicUsize>,
     errors: BTreeMap<Failure, u64>,

@@ -74,7 +74,7 @@ pub fn check_state(agent: &Agent, node: &str, check: &str) -> Option<String> {
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Peer {
     name: String,
-    /// Distinguishes a server that lost its data from its predecessor, which has the same name and address.
+    /// The server's raft ID. A server that loses its data gets a new ID, but keeps its name and address.
     id: String,
     address: String,
     is_voter: bool,

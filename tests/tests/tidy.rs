@@ -59,9 +59,8 @@ fn built_from(package: &str) -> BTreeSet<String> {
     dependency_tree(package, &[])
 }
 
-/// Returns the dependencies of a package like `built_from`, but without the `ring` crate and its dependencies. The
-/// engine uses `ring` only to verify JWTs, which needs no randomness. `core/clippy.toml` bans the random source of
-/// `ring`.
+/// Works like `built_from`, but omits the `ring` crate and its dependencies. The engine uses `ring` only to verify
+/// JWTs, which needs no randomness. `core/clippy.toml` bans the random source of `ring`.
 fn built_from_besides_ring(package: &str) -> BTreeSet<String> {
     dependency_tree(package, &["--prune", "ring"])
 }

@@ -24,8 +24,8 @@ use crate::settings::{AuditSink, PartialConfig};
 /// The delay before retrying a failed open or write.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// The pause between writes. It applies once the writer thread has caught up with the queue. Pausing reduces the number
-/// of syncs, which compete with the raft log's syncs.
+/// How long the writer thread pauses after it has emptied the queue. The pause reduces the number of disk syncs, which
+/// compete with the raft log's syncs.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The default rotation size for an audit log in the data directory. Rotation keeps the audit log from filling the
@@ -67,8 +67,8 @@ impl Settings {
     }
 }
 
-/// Chooses the audit log file. This is the first usable sink's file. If no sink is usable, it is a file in the data
-/// directory.
+/// Chooses the audit log file from the destinations in `audit.sink`. The first usable destination wins. If none is
+/// usable, the log goes to the data directory.
 fn choose_file(config: &PartialConfig, data_dir: Option<&Path>, warnings: &mut Vec<String>) -> Option<LogFile> {
     let mut file: Option<LogFile> = None;
     let mut pathless = None;

@@ -27,7 +27,7 @@ pub(crate) fn defaults() -> PartialConfig {
     }
 }
 
-/// Makes the previous run's ports the defaults. Skips any port that is no longer free.
+/// Copies the ports from the agent's previous run into `defaults`. Skips any port that is no longer free.
 pub(crate) fn reuse(data_dir: &Path, defaults: &mut PartialConfig) {
     let settings = [&mut defaults.server_port, &mut defaults.serf_lan_port, &mut defaults.serf_wan_port];
     for (setting, port) in settings.into_iter().zip(remembered(data_dir).unwrap_or_default()) {

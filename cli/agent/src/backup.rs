@@ -23,7 +23,7 @@ use crate::settings::PartialConfig;
 /// The maximum interval between polls of the schedule.
 const POLL: Duration = Duration::from_secs(1);
 
-/// The size limit for decoding a snapshot during verification, in bytes. A larger state is not decoded, because
+/// The maximum size in bytes of a snapshot's state that is decoded during verification. The limit exists because
 /// decoding builds a second store in the leader's memory.
 const DECODED_BYTES: u64 = 256 << 20;
 
@@ -155,8 +155,8 @@ impl Driver {
         }
     }
 
-    /// Runs `task` on a blocking thread and logs any error. The disk may hang, so this function keeps publishing the
-    /// backup report while it waits.
+    /// Calls `task` with the backup directory on a blocking thread, and logs any error. The disk may hang, so this
+    /// function keeps reporting the backup status to the agent while it waits.
     async fn in_directory<T: Send + 'static>(
         &mut self,
         task: impl FnOnce(&Path) -> Result<T, String> + Send + 'static,

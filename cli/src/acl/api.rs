@@ -72,7 +72,7 @@ impl One {
     }
 }
 
-/// The agent's API for one kind of record.
+/// An API client for one kind of ACL record, such as tokens or policies.
 pub(super) struct Api {
     client: Client,
     kind: Kind,
@@ -149,7 +149,8 @@ impl Api {
         self.call(failure, |acl| acl.translated_rules(&accessor))
     }
 
-    /// Resolves an ID prefix or a built-in record's name to a complete ID. Fails unless exactly one record matches.
+    /// Returns the complete ID of an ACL record. `beginning` is a prefix of the ID, or a built-in name such as
+    /// `anonymous`. Fails unless a prefix matches exactly one record.
     pub(super) fn resolve_id(&self, kind: Kind, beginning: &str) -> Outcome {
         match (kind, beginning) {
             (_, "") => Err(CommandError(format!("The {} ID must not be empty", kind.name()))),
@@ -173,8 +174,8 @@ impl Api {
         if self.is_json { indented(record.as_received()) } else { print::record(self.kind, record, self.has_meta) }
     }
 
-    /// Formats a value in the format selected by `-format`. The second argument of `pretty` is `true` if `-meta` was
-    /// given.
+    /// Formats `value` as JSON or as text, depending on `-format`. The `pretty` function produces the text, and its
+    /// boolean argument says whether `-meta` was given.
     pub(super) fn render<T: Serialize + ?Sized>(&self, value: &T, pretty: impl FnOnce(&T, bool) -> String) -> String {
         if self.is_json { indented(&value) } else { pretty(value, self.has_meta) }
     }

@@ -67,8 +67,8 @@ impl Error {
         }
     }
 
-    /// Formats the error like Consul's HTTP-based commands. Those commands start by querying the agent's name. A
-    /// connection failure is therefore reported as a failure of that query.
+    /// Formats the error like Consul's HTTP-based commands. `doing` names the failed action. A connection failure is
+    /// instead reported as "Error querying Lictor agent", because Consul's commands first query the agent for its name.
     pub fn http_message(&self, doing: &str) -> String {
         match self {
             Self::Dial { .. } => format!("Error querying Lictor agent: {self}"),

@@ -74,8 +74,8 @@ impl Agent {
     }
 }
 
-/// Returns the value of an environment variable, or `None` if it is unset or empty. Invalid UTF-8 is converted lossily.
-/// Such a value is then rejected later, instead of being treated as unset.
+/// Returns the value of an environment variable, or `None` if it is unset or empty. Invalid UTF-8 is converted lossily,
+/// so that a malformed value causes an error later instead of being treated as unset.
 pub(super) fn variable(name: &str) -> Option<String> {
     let value = std::env::var_os(name).filter(|value| !value.is_empty())?;
     Some(value.to_string_lossy().into_owned())

@@ -8,9 +8,9 @@ use super::Error;
 
 /// The async runtime of a command.
 ///
-/// Dropping the runtime does not wait for blocking tasks, so all writes must complete within
-/// [`block_on`](Self::block_on). Waiting would keep an interrupted command from exiting immediately, because a system
-/// DNS lookup can take many seconds and cannot be cancelled.
+/// Dropping the runtime does not wait for blocking tasks. This lets an interrupted command exit immediately, even
+/// during a slow system DNS lookup, which cannot be cancelled. As a result, all writes must complete within
+/// [`block_on`](Self::block_on).
 #[derive(Debug)]
 pub struct Runtime(Option<tokio::runtime::Runtime>);
 

@@ -33,7 +33,8 @@ impl Refusal {
         LAST.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Captures the relevant properties of a request before it is sent.
+    /// Starts the record for a request that is about to be sent, in case the agent rejects it. Notes whether the
+    /// request has a token and whether it could have used `-stale`.
     pub(super) fn of<B>(request: &Request<B>) -> Self {
         let replicated = ["/v1/kv/", "/v1/catalog/", "/v1/health/", "/v1/snapshot"];
         let (path, query) = (request.uri().path(), request.uri().query().unwrap_or_default());
@@ -46,7 +47,8 @@ impl Refusal {
         }
     }
 
-    /// Records the response if it is an error. The body is recorded while the caller reads it.
+    /// Saves `response` as the most recent rejection if it has an error status other than 404. The start of the body is
+    /// saved as the caller reads it.
     pub(super) fn record(self, response: Response<Body>) -> Response<Body> {
         let status = response.status();
         if status.as_u16() < 400 || status == StatusCode::NOT_FOUND {

@@ -71,8 +71,8 @@ pub(super) async fn run(
     Ok(code.unwrap_or_else(|| killed_by(status.signal().unwrap_or_default())))
 }
 
-/// Returns a remedy for a "No such file or directory" error if `program` is a script that exists. The error then means
-/// that the script's interpreter is missing.
+/// Returns a hint for a script that fails to start with "No such file or directory". If the script exists, this error
+/// means that its interpreter is missing. Returns `None` if `program` is not an existing script.
 fn interpreter_remedy(program: &OsStr) -> Option<&'static str> {
     let path = if program.as_encoded_bytes().contains(&b'/') {
         Path::new(program).to_owned()

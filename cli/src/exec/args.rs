@@ -17,8 +17,8 @@ use crate::text;
 /// The maximum size of a script, which bounds memory use. The store enforces a lower limit and reports its own error.
 const SCRIPT_BYTES: u64 = 16 << 20;
 
-/// The options that make a job safer. A user may put one of them among the remote command's arguments by mistake. The
-/// option then has no effect, and the job does more than intended.
+/// The `lictor exec` options that restrict what a job does. If a user mistakenly puts one after the remote command, it
+/// becomes an argument of that command, and the job runs without the restriction.
 const SAFEGUARDS: [&str; 8] =
     ["-dry-run", "--dry-run", "-filter", "-max-failures", "-node-meta", "-service-name", "-timeout", "-wait-healthy"];
 
@@ -149,8 +149,9 @@ impl Args {
         Ok(Coordinator::new(self.command(read_script)?, options)?)
     }
 
-    /// Returns whether the job's options force the summary to be printed. Otherwise the output must match Consul's when
-    /// standard error is redirected, because scripts parse that output.
+    /// Returns whether to print the job's summary even if standard error is redirected. This is true for jobs with
+    /// Lictor-specific options such as `-group`. For other jobs, redirected output must match Consul's, because scripts
+    /// parse it.
     pub(super) fn wants_summary(&self) -> bool {
         let values = [&self.name, &self.timeout, &self.service_name, &self.filter, &self.max_failures];
         values.iter().any(|value| value.is_some()) || !self.node_meta.is_empty() || self.group

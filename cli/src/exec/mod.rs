@@ -89,7 +89,8 @@ enum Message {
 }
 
 impl PrinterThread {
-    /// Starts the thread. A closed output pipe interrupts the job, in the same way that it ends other commands.
+    /// Starts the printer thread. If printing fails, the thread interrupts the job. A closed output pipe therefore ends
+    /// `lictor exec`, as it ends other commands.
     fn start(mut printer: Printer, interruption: Interruption) -> Self {
         let (sender, messages) = channel::<(Message, oneshot::Sender<()>)>();
         std::thread::spawn(move || {

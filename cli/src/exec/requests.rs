@@ -1,4 +1,5 @@
-//! Sends a coordinator's calls with the client library, and converts the results to the engine's types.
+//! Sends the requests of a `lictor exec` job over HTTP. The job's coordinator uses the engine's request and response
+//! types, so this module converts between those types and the client library's.
 
 use std::convert::identity;
 use std::net::{IpAddr, Ipv4Addr};
@@ -25,9 +26,9 @@ use serde_json::json;
 
 use crate::client;
 
-/// The timeout for an agent's response. It is longer than an agent's own timeout for finding a leader. A blocking
-/// request adds its wait time to this timeout. Without a timeout, a powered-off machine or a stopped agent would go
-/// undetected.
+/// How long to wait for an agent's response. The timeout detects a powered-off machine or a suspended agent. It is
+/// longer than the time that the agent itself waits for a leader. A blocking query gets its own wait time on top of
+/// this timeout.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A filter expression that matches no node, used to test whether an agent evaluates filters.
@@ -310,7 +311,8 @@ mod tests {
 
     use super::*;
 
-    /// A stopped agent still accepts connections, so only a timeout detects it.
+    /// Checks that a request times out if the agent never responds. A suspended agent process still accepts
+    /// connections, so only a timeout can detect it.
     #[tokio::test]
     async fn unresponsive_agent_times_out() {
         let agent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -55,7 +55,7 @@ pub(crate) fn run(args: Args) -> ExitCode {
     error::status(done)
 }
 
-/// Returns `key` with a trailing slash, provided that this is a prefix of at least one key in `keys`.
+/// Returns `key` with a trailing slash, such as `app/`, if any key in `keys` starts with that prefix.
 fn folder(key: &str, keys: &[String]) -> Option<String> {
     let folder = format!("{}/", key.trim_end_matches('/'));
     keys.iter().any(|other| other.starts_with(&folder)).then_some(folder)

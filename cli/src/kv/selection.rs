@@ -67,7 +67,8 @@ impl Selection {
         }
     }
 
-    /// Returns whether the keys have no versions. If hints are disabled, returns `false` without sending a request.
+    /// Returns whether the history has no versions of the selected keys. The result is needed only for a hint, so this
+    /// method skips the request and returns `false` if hints are not shown.
     pub(super) fn lacks_versions(&self, client: &Client) -> bool {
         hint::is_shown()
             && client.call(|api| self.history(api).versions(Some(1))).is_ok_and(|history| history.versions.is_empty())

@@ -22,16 +22,15 @@ use crate::{flags, help, hint};
 
 /// The time between sending SIGTERM and SIGKILL to the command.
 const GRACE: Duration = Duration::from_secs(5);
-/// The delay between releasing the lock and deleting its key. If another client acquires the lock during this delay,
-/// the key is kept. Keeping the key means that its `LockIndex` continues to increase instead of being reset. The
-/// `LockIndex` distinguishes successive holders.
+/// The delay between releasing the lock and deleting its key. If another client acquires the lock in the meantime, the
+/// key is not deleted. This preserves the key's `LockIndex`, the counter that distinguishes successive holders.
 const TAKEOVER: Duration = Duration::from_millis(50);
 /// The signals that `lictor lock` handles. SIGINT and SIGTERM terminate the command. SIGTSTP stops both the command and
 /// this process. The other signals are forwarded to the command.
 const HANDLED: [Signal; 8] =
     [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2, Signal::WINCH, Signal::TSTP];
-/// The exit status that reports a failed command when `-child-exit-code` is set. It is also used if the command was
-/// terminated because the lock was lost.
+/// The exit status of `lictor lock -child-exit-code` if the child command fails. A command that is terminated after
+/// losing the lock also counts as failed.
 const CHILD_FAILED: u8 = 2;
 
 /// Runs a command while holding a lock

@@ -6,7 +6,7 @@ use lictor_core::config::{BUILD_TAG, GOSSIP_TAG, PROTOCOL_TAG};
 /// The column titles of the table.
 pub(super) const TITLES: &[&str] = &["Node", "Version", "Protocol", "Gossip"];
 
-/// The default build, protocol version and gossip version. They are assumed for a member that has no version tags.
+/// The build, protocol version and gossip version to assume for a member that has no version tags.
 const EARLIEST: (&str, u16, u16) = ("0.1.0 or earlier", 7, 2);
 
 /// Returns a member's build, its newest supported protocol version and its gossip version.
@@ -25,8 +25,9 @@ pub(super) fn row(member: &Member) -> Vec<String> {
     vec![member.name.clone(), build.to_owned(), protocol.to_string(), gossip.to_string()]
 }
 
-/// Explains why the newest protocol version is not active yet, or returns `None` if it is already active. The newest
-/// version is the highest one that any member supports. A version becomes active once all servers support it.
+/// Explains why the cluster has not yet switched to the highest protocol version that any member supports. The switch
+/// happens once all servers support that version. `in_force` is the active version. Returns `None` if no member
+/// supports a higher one.
 pub(super) fn held_back(members: &[Member], in_force: u16) -> Option<String> {
     let newest =
         members.iter().filter(|member| member.status_name() != "left").map(|member| versions(member).1).max()?;

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 
 use crate::client::{Client, Error};
 
-/// The maximum number of lookups of each kind. One kind lists a failing node's services. The other counts an affected
-/// service's instances.
+/// The limit on catalog lookups for `lictor status`. The command lists the services of at most this many failing nodes,
+/// and counts the instances of at most this many affected services.
 pub(super) const LOOKUPS: usize = 256;
 
 /// The maximum number of node or service names in a row.
@@ -26,7 +26,8 @@ pub(super) struct Catalog {
     /// The critical checks. A critical node check also appears once for each service on its node.
     pub(super) critical: Vec<Check>,
     pub(super) report: Report,
-    /// Whether the [`LOOKUPS`] limit was exceeded. If so, the report may understate the effect of a cause.
+    /// Whether some nodes or services were not looked up because of the [`LOOKUPS`] limit. If so, the report may
+    /// understate the impact of a failure.
     pub(super) is_partial: bool,
 }
 
@@ -65,7 +66,8 @@ impl Catalog {
         Ok(Self { services, critical, report: findings.group(), is_partial: nodes.len().max(affected.len()) > LOOKUPS })
     }
 
-    /// Returns the table row of a cause: its severity, subject, effect and reason.
+    /// Returns the table row for a failing node or service. The row shows the severity, the name, the impact on
+    /// services and a summary of the failing check.
     pub(super) fn row(&self, cause: &Cause) -> Vec<String> {
         let (check, nodes) = (cause.check(), Vec::from_iter(cause.nodes()));
         let (subject, effect) = match (cause.is_node(), self.availability(cause)) {
@@ -93,7 +95,8 @@ impl Catalog {
         })
     }
 
-    /// If the cause is a service, returns how many of its instances are available and how many there are in total.
+    /// Returns the instance counts of a failing service as `(available, total)`. Returns `None` if `cause` is not a
+    /// service or the counts are unknown.
     fn availability(&self, cause: &Cause) -> Option<(usize, usize)> {
         self.report.services.get(&cause.check().service_name)?.availability
     }

@@ -30,7 +30,8 @@ impl Addresses {
         Self { all, limit: limit.unwrap_or(all - all / 4), open: Arc::default() }
     }
 
-    /// Returns a handle that shares these counts and applies the current value of `limit`.
+    /// Returns a tracker that shares its connection counts with this one, but uses the current value of `limit` as its
+    /// per-address limit.
     #[must_use]
     pub fn within(&self, limit: &AddressLimit) -> Self {
         Self { open: Arc::clone(&self.open), ..Self::new(self.all, limit.get()) }
@@ -105,7 +106,8 @@ impl Drop for Place {
 /// [`LINE_EVERY`] are counted and reported in one summary line. `I` is the instant type of the caller's clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Repeated<I> {
-    /// The end of the current counting period, if there is one.
+    /// The time until which events are counted instead of logged, or `None` if the next event will be logged
+    /// immediately.
     until: Option<I>,
     counted: u64,
 }
@@ -128,14 +130,15 @@ impl<I: Copy + PartialOrd + Add<Duration, Output = I>> Repeated<I> {
         is_first
     }
 
-    /// Returns when to call [`rest`](Self::rest) next, or `None` if no counting period is in progress.
+    /// Returns when to call [`rest`](Self::rest) for the next summary of suppressed events. Returns `None` if logging
+    /// is not currently suppressed.
     #[must_use]
     pub const fn due(&self) -> Option<I> {
         self.until
     }
 
-    /// Ends the counting period if it has elapsed, and returns the number of events to report. Returns `None` if the
-    /// period is still running or had no events.
+    /// Returns the number of suppressed events to report in a summary line, and resets the count. Returns `None` if the
+    /// summary is not due yet or no events were suppressed.
     pub fn rest(&mut self, now: I) -> Option<u64> {
         if self.until.is_none_or(|until| now < until) {
             return None;

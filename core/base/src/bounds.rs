@@ -12,7 +12,8 @@ pub const FREE: u64 = 1 << 62;
 /// The maximum increase of a counter once its value is above `FREE`.
 pub const STEP: u64 = 1 << 20;
 
-/// Returns the highest acceptable value, which is `max(known, FREE) + steps * STEP`.
+/// Returns the highest counter value to accept from a peer: `max(known, FREE) + steps * STEP`. `known` is the highest
+/// value seen so far.
 #[must_use]
 pub const fn highest(known: u64, steps: u64) -> u64 {
     let from = if known > FREE { known } else { FREE };

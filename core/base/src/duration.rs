@@ -133,8 +133,9 @@ fn parse_term(text: &str) -> Option<(u64, &str)> {
     (nanos <= LIMIT).then_some((nanos, rest))
 }
 
-/// Converts `0.<digits>` units to whole nanoseconds. Digits after the eighteenth are ignored. They cannot affect the
-/// result, because even the largest unit has fewer than 10¹³ nanoseconds.
+/// Converts a fraction of a time unit to whole nanoseconds. `digits` are the digits after the decimal point, and
+/// `scale` is the unit's length in nanoseconds. Digits after the eighteenth are ignored as insignificant, because even
+/// the largest unit has fewer than 10¹³ nanoseconds.
 fn fraction_nanos(digits: &str, scale: u64) -> u64 {
     let digits = &digits[..digits.len().min(18)];
     let Ok(value) = digits.parse::<u64>() else { return 0 };

@@ -65,8 +65,8 @@ counter! {
     CheckRunId
 }
 counter! {
-    /// The sequence number of a remote execution command on this agent. The agent numbers commands in the order in
-    /// which it learns of their jobs.
+    /// The sequence number of a `lictor exec` job's run on this agent. Runs are numbered in the order in which the
+    /// agent learns of the jobs.
     RunId
 }
 counter! {

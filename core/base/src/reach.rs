@@ -42,7 +42,7 @@ impl Mark {
     }
 }
 
-/// All marks in the program, collected by the linker.
+/// All coverage marks (uses of `reached!`) in the program, collected by the linker.
 #[doc(hidden)]
 #[linkme::distributed_slice]
 pub static MARKS: [Mark];

@@ -31,8 +31,9 @@ impl Rng {
         Self(ChaCha8Rng::from_seed(entropy))
     }
 
-    /// Creates a generator for secrets. An attacker cannot guess its output by trying all 64-bit seeds. If `entropy` is
-    /// all zeros, this function is equivalent to [`seeded`](Self::seeded).
+    /// Creates a generator for secrets from `seed` and 32 bytes of `entropy`. The entropy keeps an attacker from
+    /// guessing the output by trying all 64-bit seeds. If `entropy` is all zeros, this function is equivalent to
+    /// [`seeded`](Self::seeded).
     #[must_use]
     pub fn seeded_with_entropy(seed: u64, entropy: [u8; 32]) -> Self {
         let key = ChaCha8Rng::seed_from_u64(seed).get_seed();

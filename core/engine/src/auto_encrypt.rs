@@ -77,8 +77,8 @@ fn normalize(name: &str) -> String {
     name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase()
 }
 
-/// Checks whether a client agent may use this normalized name. Returns the reason if it may not, and `None` otherwise.
-/// `suffix` is the cluster's domain with a leading dot.
+/// Returns why a client agent's certificate may not contain the normalized DNS name `name`, or `None` if the name is
+/// allowed. `suffix` is the cluster's domain with a leading dot.
 fn flaw(name: &str, suffix: &str) -> Option<&'static str> {
     let is_label = |label: &str| {
         (1..=63).contains(&label.len()) && label.bytes().all(|c| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_'))

@@ -42,8 +42,8 @@ pub const PROPOSED_DATACENTER_ID_TAG: &str = "dc_id_proposed";
 /// exist.
 pub const IN_MEMORY_TAG: &str = "in_memory";
 
-/// The tag that marks a server that wrongly claims to be in a datacenter. The tag appears only in the member lists that
-/// clients receive, and is never gossiped.
+/// The tag for a server that claims a datacenter's name without belonging to that datacenter. The tag appears only in
+/// the member lists that clients receive, and is never gossiped.
 pub const OTHER_DATACENTER_TAG: &str = "dc_other";
 
 /// The gossip tag that indicates whether a member has remote execution enabled: `1` or `0`. The tag is absent if the
@@ -141,8 +141,8 @@ pub struct Retry {
 /// The settings for the WAN gossip pool, which contains the servers of all datacenters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wan {
-    /// This server's address in the WAN pool (Consul's `serf_wan` port, 8302). Other datacenters gossip with the server
-    /// at this address. They also combine its IP address with the port in [`Config::address`] to reach the server.
+    /// This server's address in the WAN pool (Consul's `serf_wan` port, 8302). Other datacenters send gossip to this
+    /// address. They send calls to the same IP address, but use the port from [`Config::address`].
     pub address: SocketAddr,
     /// The gossip protocol's timing and limits.
     pub options: gossip::Options,
@@ -239,9 +239,11 @@ pub struct Local {
     /// The address at which other datacenters reach this node (`advertise_addr_wan`), if it differs from the LAN gossip
     /// address.
     pub wan_address: Option<IpAddr>,
-    /// The wall-clock time at which the agent starts, as a duration since 1970. If this is `None`, tokens cannot have
-    /// an expiry time. In addition, a restart then restores the saved status of a TTL check, no matter how old that
-    /// status is.
+    /// The wall-clock time at which the agent starts, as a duration since 1970. `None` means that the agent has no wall
+    /// clock, which has two effects:
+    ///
+    /// - Tokens cannot have an expiry time.
+    /// - A restart restores the saved status of a TTL check, no matter how old that status is.
     pub time_of_day: Option<Duration>,
     /// The instant on the agent's monotonic clock that corresponds to [`time_of_day`](Self::time_of_day). The agent
     /// sets this field.
@@ -258,8 +260,8 @@ pub struct Local {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ApiScripts {
-    /// The caller needs `agent:write` if agent rules are enforced. This is the policy when neither
-    /// `enable_script_checks` nor `enable_local_script_checks` is set.
+    /// Registering a script check requires `agent:write`, provided that ACL rules for agents are enforced. This policy
+    /// applies if neither `enable_script_checks` nor `enable_local_script_checks` is set.
     #[default]
     NeedAgentWrite,
     /// The caller needs only the permission for the check's service or node (`enable_script_checks`).
@@ -445,9 +447,9 @@ pub struct Acl {
     /// How long a token's permissions are cached (`acl_ttl`), or `None` for the default. This setting applies to agents
     /// that do not store the tokens themselves.
     pub ttl: Option<Duration>,
-    /// Whether requests fail explicitly, as in Consul 1.10, where Consul 0.7 returns no error (`acl.enabled`). If this
-    /// is set, a read of a forbidden key is denied instead of reporting a missing key. Deregistering an unknown item
-    /// also fails.
+    /// Whether the agent returns Consul 1.10's errors for requests that Consul 0.7 handles silently (`acl.enabled`). If
+    /// this is set, reading a forbidden key returns a permission error instead of "not found". Deregistering an unknown
+    /// service or check also fails.
     pub refuses_openly: bool,
     /// Whether agent tokens that were set through the API survive a restart (`acl.enable_token_persistence`).
     pub persists_tokens: bool,
@@ -566,15 +568,17 @@ impl Default for Exec {
 pub struct Snapshots {
     /// The number of new log entries that triggers the next snapshot. The default is twice Consul's 8192.
     pub entries: u64,
-    /// The total size of new log entries that triggers the next snapshot. Both this threshold and `entries` apply only
-    /// once the new entries have reached half the size of the last snapshot. Writing snapshots therefore costs at most
-    /// twice as much as writing the log, regardless of the store's size.
+    /// The total size of new log entries that triggers the next snapshot.
+    ///
+    /// Regardless of this threshold and `entries`, a snapshot waits until the log has grown by at least half the size
+    /// of the last snapshot. Writing snapshots therefore costs at most twice as much as writing the log, however large
+    /// the store is.
     pub bytes: u64,
     /// The number of log entries that stay in memory after a snapshot has covered them (10240, as in Consul). These
     /// entries let a slightly lagging follower catch up without a snapshot.
     pub trailing_entries: u64,
-    /// The size limit for extra log entries that stay in memory while a follower is catching up. The trailing entries
-    /// do not count towards this limit.
+    /// The maximum total size of the log entries that stay in memory for a follower that is catching up, in bytes.
+    /// These entries are kept in addition to `trailing_entries`.
     pub kept_bytes: usize,
     /// The chunk size for writing and sending snapshots, in bytes. A larger row gets its own chunk.
     pub piece_bytes: usize,
@@ -635,7 +639,8 @@ pub struct Limits {
     /// The threshold for a large change. A change that affects at least this many keys is written incrementally instead
     /// of in one step.
     pub large_change: usize,
-    /// The number of rows that one incremental step writes or removes. A step takes a few milliseconds.
+    /// The number of rows that one step of the store's background cleanup writes or removes. A step takes a few
+    /// milliseconds.
     pub sweep_rows: usize,
     /// The row count threshold for background reads. A read of at least this many rows runs as an
     /// [`Output::Background`](crate::io::Output::Background) task. With `None`, the agent evaluates every read itself.

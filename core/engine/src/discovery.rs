@@ -31,8 +31,9 @@ pub fn failure(command: &str, cause: &str) -> String {
     }
 }
 
-/// Returns the program name of a command, with quotes removed. Leading variable assignments are skipped. Returns `None`
-/// if it encounters any other shell syntax, such as a substitution. The next word could then be part of a credential.
+/// Returns the program name of a shell command, skipping leading variable assignments and removing quotes. Returns
+/// `None` on reaching any other shell syntax, such as a substitution, because part of a credential could then be
+/// mistaken for the name.
 fn program(command: &str) -> Option<String> {
     let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     let is_assignment = |word: &str| word.split_once('=').is_some_and(|(name, _)| is_name(name));

@@ -145,9 +145,10 @@ pub enum Input {
         /// and will never send them, so the agent sends them to another server.
         unsent: Vec<SentCall>,
     },
-    /// The disk has become full, or has space again. A disk can fill up even though space was reserved, because
-    /// reservations can be ineffective on a copy-on-write file system. While the disk is full, the driver keeps
-    /// retrying its pending writes, and the agent rejects new writes where possible.
+    /// The disk has become full, or has space again. While the disk is full, the driver keeps retrying its pending
+    /// writes, and the agent rejects new writes where possible.
+    ///
+    /// Preallocation does not rule out a full disk, because it can be ineffective on a copy-on-write file system.
     DiskSpace {
         /// Whether the disk has space.
         is_available: bool,

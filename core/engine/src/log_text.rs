@@ -10,9 +10,11 @@ pub const RATE_LIMITED: &str = "lictor::rate_limited";
 /// The placeholder that replaces a secret.
 const MASK: &str = "***";
 
-/// The strings that can precede a token in a query string, a header or a path, in lowercase. The list includes paths
-/// that take an accessor ID. Accessor IDs and secrets have the same format, and a client may send a secret there by
-/// mistake.
+/// The lowercase markers that locate an ACL token to redact. The token follows the marker in a query string, header or
+/// path.
+///
+/// Paths that take an accessor ID are included, because a client may send a secret there by mistake: both have the same
+/// format.
 const BEFORE_TOKEN: [&str; 11] = [
     "token=",
     "x-consul-token: ",
@@ -27,8 +29,8 @@ const BEFORE_TOKEN: [&str; 11] = [
     "/acls/",
 ];
 
-/// The words that are not mistaken for tokens. When one of them follows a path in `BEFORE_TOKEN`, the word is part of
-/// the route.
+/// Fixed route segments that must not be redacted, such as `self` in `v1/acl/token/self`. They can follow a path in
+/// `BEFORE_TOKEN`, but are not tokens.
 const ROUTE_WORDS: [&str; 10] = [
     "self",
     "tokens",

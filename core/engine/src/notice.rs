@@ -407,8 +407,7 @@ pub enum PoolEvent {
         /// The server's address in the WAN pool.
         address: SocketAddr,
     },
-    /// A server in the WAN pool uses the name of a datacenter but is not part of that datacenter. This means that two
-    /// datacenters have the same name.
+    /// A server in the WAN pool claims a datacenter name that already belongs to a different datacenter.
     #[error(
         "server {name} at {address} uses the datacenter name {datacenter}, which belongs to a different datacenter, \
          so requests for {datacenter} never reach this server. Rename the server's datacenter or, if it replaces the \

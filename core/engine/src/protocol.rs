@@ -46,9 +46,10 @@ impl Protocol {
     /// The newest version that this build supports.
     pub const NEWEST: Self = Self::V10;
 
-    /// Returns the file format version that corresponds to this protocol version. Agents write that format while this
-    /// protocol version is active. The base protocol maps to `base`, so releases that support only the base protocol
-    /// can still read all files.
+    /// Returns the file format version to write while this protocol version is active.
+    ///
+    /// Under the base protocol, the result is `base`, the file's original format version, so that older releases can
+    /// still read all files. Under a later protocol, the result is the protocol's own number.
     #[must_use]
     pub(crate) fn of_files(self, base: u32) -> u32 {
         if self == Self::default() { base } else { self.0.into() }

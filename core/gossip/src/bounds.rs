@@ -1,10 +1,10 @@
 //! Limits on the incarnations and Lamport times that are accepted from other members. The limits follow [the general
-//! rule for counters](lictor_base::bounds), which bounds how far a counter can jump. After each jump, the affected
-//! member still has room to refute a claim.
+//! rule for counters](lictor_base::bounds), which bounds how far a counter can jump. A member can therefore always
+//! refute a claim with a higher value.
 //!
-//! An *accusation* claims that a member is suspect or dead. The limit for an accusation is one step lower than the
-//! limit for a member's own announcement. A refutation uses the accusation's incarnation plus one, so it stays within
-//! the limit even for members that missed the accusation.
+//! An *accusation* claims that a member is suspect or dead. The member refutes it by announcing the accusation's
+//! incarnation plus one. The limit for announcements is one `STEP` higher than the limit for accusations, so even
+//! members that missed the accusation accept the refutation.
 
 use lictor_base::bounds::{STEP, highest};
 use lictor_base::id::{Incarnation, LamportTime};
@@ -20,9 +20,9 @@ pub(super) const fn announcement(known: Incarnation) -> Incarnation {
     Incarnation(highest(known.0, 2))
 }
 
-/// Returns a clock's new time after it receives the time `claimed`. `known` is the clock's current time. If `claimed`
-/// exceeds the limit, the result stays half a step below the limit. With this margin, members that missed the claim
-/// still accept this clock's next time.
+/// Caps a Lamport time that another member has sent. `known` is the local clock's time, which determines the limit.
+/// Returns `claimed` if it is within the limit, and otherwise the limit minus `STEP / 2`. The margin lets members that
+/// never saw `claimed` accept the local clock's next time.
 pub(super) const fn time(known: LamportTime, claimed: LamportTime) -> LamportTime {
     let highest = highest(known.0, 1);
     if claimed.0 <= highest { claimed } else { LamportTime(highest - STEP / 2) }

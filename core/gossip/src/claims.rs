@@ -22,7 +22,8 @@ const MAX_REMEMBERED: usize = 1024;
 /// The minimum interval between reports of the same conflict.
 const CONFLICT_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The delay before the local member checks again whether its name is free, in probe intervals.
+/// The number of probe intervals to wait after a name or ID conflict. The local member then checks again whether the
+/// other machine is gone.
 const RECHECK_AFTER_PROBES: u32 = 5;
 
 impl Gossip {
@@ -100,8 +101,8 @@ impl Gossip {
         self.pool_events.push_back(Event::Suspected { name: name.clone(), from: from.clone() });
     }
 
-    /// Counts another member's suspicion as a confirmation of the existing suspicion. Both must concern the same
-    /// incarnation.
+    /// Counts a suspect claim by the member `from` as a confirmation that `name` is suspect. The claim is ignored
+    /// unless `name` is already suspected at the same incarnation.
     fn confirm(&mut self, name: &Name, claim: &Claim, from: &Name) {
         let Some(suspicion) = self.suspicions.get_mut(name) else { return };
         let same = claim.state == State::Suspect && claim.incarnation == suspicion.incarnation;
@@ -182,8 +183,8 @@ impl Gossip {
         })
     }
 
-    /// Rebroadcasts a merged claim. Does nothing if the local member was alone before the current exchange, because the
-    /// sender's pool already knows the claim.
+    /// Rebroadcasts a merged claim. Does nothing while a lone member merges the state of another pool, because that
+    /// pool already knows the claim.
     fn rebroadcast(&mut self, message: &Message) {
         if !self.suppress_rebroadcast {
             self.broadcast(message);
@@ -267,7 +268,8 @@ impl Gossip {
         }
     }
 
-    /// Schedules an early push/pull, to learn whether the local member's name and ID have become free.
+    /// Schedules an early push/pull after a conflict, to learn whether the other machine still uses the local member's
+    /// name or ID.
     pub(super) fn ask_again_soon(&mut self) {
         let soon = self.now + self.options.probe_interval * RECHECK_AFTER_PROBES;
         if self.timers.get(&Due::PushPull).is_some_and(|at| at > soon) {
@@ -308,7 +310,7 @@ impl Gossip {
         is_new && has_room
     }
 
-    /// Handles the intent of a member.
+    /// Handles an announcement that a member will leave or stay in the pool.
     pub(super) fn handle_intent(&mut self, name: &Name, intent: Intent) {
         if !self.follows(&intent) {
             self.counters.unexpected += 1;

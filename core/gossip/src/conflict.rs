@@ -35,7 +35,7 @@ use super::{Due, Gossip, Phase};
 use lictor_base::id::Incarnation;
 use lictor_base::time::Duration;
 
-/// The maximum number of members that are asked to vote. This is enough for a result that does not depend on chance.
+/// The maximum number of members that are asked to vote. A sample of this size is large enough to represent the pool.
 const MAX_VOTERS: usize = 31;
 
 /// The duration of a vote, in probe intervals. The votes are counted at the end.
@@ -52,7 +52,8 @@ pub(super) struct Vote {
     rival_name: Name,
     /// The rival's address.
     rival: SocketAddr,
-    /// The rival's latest known incarnation. It is set only if the rival is another run of this agent.
+    /// The latest known incarnation of the rival, which is the other machine in the conflict. `None` unless the rival
+    /// is another run of this agent.
     previous_run: Option<Incarnation>,
     /// Whether the local member found the rival during a join, before it knew any other members.
     found_on_join: bool,
@@ -66,9 +67,9 @@ pub(super) struct Vote {
 }
 
 impl Gossip {
-    /// Schedules a vote because the local member's name or ID is claimed at another address. `previous_run` is the
-    /// rival's incarnation if the rival is a run of the same agent. The vote starts after the remaining messages of the
-    /// current packet have been handled.
+    /// Schedules a vote because the machine at `rival` claims the local member's name or ID. If that machine is another
+    /// run of this agent, `previous_run` is its incarnation. The vote starts after the rest of the current packet has
+    /// been handled.
     pub(super) fn request_vote(&mut self, rival_name: &Name, rival: SocketAddr, previous_run: Option<Incarnation>) {
         match &mut self.vote {
             Some(vote) if vote.rival == rival => vote.previous_run = vote.previous_run.max(previous_run),
@@ -88,9 +89,11 @@ impl Gossip {
         }
     }
 
-    /// Returns whether this member's identity is in doubt. That is the case if the member is out of the pool, or if it
-    /// has joined recently and may be a copy of another member. While this is true, the driver must not act on behalf
-    /// of the node.
+    /// Returns whether this member's identity is in doubt. The driver must not act on behalf of the node in that state.
+    /// There are two cases:
+    ///
+    /// - The member is no longer in the pool.
+    /// - The member joined recently and a vote on its name or ID is pending, so it may be a copy of another member.
     #[must_use]
     pub fn is_contested(&self) -> bool {
         self.phase == Phase::Gone || self.vote.is_some() && self.is_new()
@@ -101,16 +104,17 @@ impl Gossip {
         self.first_contact.is_none_or(|met| self.now.since(met) < PREVIOUS_RUN_TIMEOUT)
     }
 
-    /// Returns whether the local member must wait for the vote before it refutes a claim about itself. The claim may
-    /// concern another run of this agent, which may still be alive. If the refutation must wait, the vote records
-    /// `incarnation`.
+    /// Returns whether the local member must postpone refuting a claim about itself. It must do so during a conflict
+    /// vote against another run of this agent, because the claim may be about that run, which may still be alive. In
+    /// that case, `incarnation` is saved for the later refutation.
     pub(super) fn defers_refutation(&mut self, incarnation: Incarnation) -> bool {
         let previous_run = self.vote.as_mut().and_then(|vote| vote.previous_run.as_mut());
         previous_run.map(|previous_run| *previous_run = incarnation.max(*previous_run)).is_some()
     }
 
-    /// Shortens the vote after the driver failed to open a stream to the previous run. Only the datagram ping can still
-    /// reach that address, and any reply to the ping would arrive soon.
+    /// Handles a failure to open a stream to `address`. If a conflict vote is waiting for this agent's previous run at
+    /// that address, the vote now ends within one probe timeout. Only the datagram ping can still be answered, and its
+    /// reply would arrive by then.
     pub(super) fn rival_unreachable(&mut self, address: SocketAddr) {
         let concerns = |vote: &Vote| vote.rival == address && vote.previous_run.is_some() && vote.seq.is_some();
         let soon = self.now + self.options.probe_timeout;

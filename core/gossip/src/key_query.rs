@@ -67,8 +67,8 @@ const DECISION_TIMEOUT: Duration = Duration::from_secs(120);
 const RESEND_INTERVAL: Duration = Duration::from_millis(400);
 /// The maximum number of requests to send at a time. The limit keeps the responses from flooding the socket.
 const MAX_REQUESTS_PER_ROUND: usize = 1024;
-/// How often a key request is sent over a stream, because some networks drop only datagrams. One in this many attempts
-/// uses a stream.
+/// Every `STREAM_EVERY`th attempt of a key request uses a stream instead of a datagram, because some networks drop only
+/// datagrams.
 const STREAM_EVERY: u32 = 3;
 /// The maximum number of concurrent operations.
 const MAX_QUERIES: usize = 16;
@@ -237,8 +237,8 @@ impl Gossip {
         }
     }
 
-    /// Returns whether the local member must reject a change from the initiator at `asker`. That is the case if the
-    /// local member is coordinating its own change, and its own change takes precedence.
+    /// Returns whether the local member is coordinating a keyring change that takes precedence over a change from
+    /// `asker`. If so, the request from `asker` must be rejected.
     pub(super) fn is_busy_for(&self, asker: SocketAddr) -> bool {
         self.key_queries.values().filter(|query| query.operation != KeyOperation::List).any(|query| {
             let asker = self.members.values().find(|member| member.address == asker).map(|member| &member.name);
@@ -253,8 +253,8 @@ impl Gossip {
         1 + self.members.values().filter(|member| member.name != self.name && member.status() != Status::Left).count()
     }
 
-    /// Adds all members that the trial does not include yet. Later calls add the members that have joined since the
-    /// trial began.
+    /// Adds any missing members to the trial, which is the first step of a keyring operation. Repeated calls pick up
+    /// members that join during the trial.
     fn add_to_trial(&self, query: &mut KeyQuery) {
         query.unmet.retain(|(name, address)| {
             !self.members.contains_key(name) && !self.members.values().any(|member| member.address == *address)

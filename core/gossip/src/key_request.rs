@@ -54,8 +54,9 @@ impl KeyringState {
 }
 
 impl Gossip {
-    /// Handles a request for the local keyring. The request is applied only if `revision` matches the keyring's
-    /// revision. Without a revision, the request is only a trial.
+    /// Handles a request to read or change the local keyring. A change is applied only if `revision` matches the
+    /// keyring's revision. If `revision` is `None`, nothing changes, and the reply only reports whether the operation
+    /// is possible.
     pub(super) fn handle_key_request(
         &mut self,
         (to, seq): (ReplyTo, u64),
@@ -156,8 +157,8 @@ fn change(ring: &mut Keyring, operation: &KeyOperation) -> Result<bool, KeyError
     }
 }
 
-/// Returns whether a member may have `key`. `keys` holds the keys that the member reported, or `None` if they are
-/// unknown.
+/// Returns whether a member might hold `key`. `keys` is the list that the member reported. Without a list, the answer
+/// is `true`.
 pub(super) fn may_have(keys: Option<&Vec<Key>>, key: &Key) -> bool {
     keys.is_none_or(|keys| keys.contains(key))
 }

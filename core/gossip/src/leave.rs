@@ -43,9 +43,9 @@ impl Gossip {
         self.timers.set(Due::Leave, self.now + self.options.leave_timeout);
     }
 
-    /// Announces that another member will not return. A failed member then counts as having left. If `forget` is set,
-    /// the failed member is also removed immediately. A live member refutes the announcement. Returns `false` if the
-    /// member is unknown or is the local member.
+    /// Announces that another member will not return. If that member has failed, it now counts as having left, and
+    /// `forget` also removes it from the member list at once. If it is alive, it refutes the announcement. Returns
+    /// `false` if the member is unknown or is the local member.
     pub fn force_leave(&mut self, now: Instant, name: &str, forget: bool) -> bool {
         self.now = now;
         let name = &Name::from(name);

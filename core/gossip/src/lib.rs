@@ -269,13 +269,14 @@ pub struct Gossip {
     exchanges: BTreeMap<u64, Exchange>,
     broadcasts: Broadcasts,
     next_gossip: Instant,
-    /// Whether to skip rebroadcasting merged claims. The flag is set if the local member was alone before the current
-    /// exchange. The sender's pool then already knows the claims.
+    /// Whether to skip rebroadcasting merged claims. This is set while a lone member merges the state of another pool,
+    /// because that pool already knows the claims.
     suppress_rebroadcast: bool,
-    /// The clock that orders intents.
+    /// The Lamport clock that orders intents, which announce that a member will leave or stay.
     clock: LamportClock,
     events: EventBuffer,
-    /// Whether the local member is joining and does not yet know which events predate the join.
+    /// Whether incoming user events are dropped until the reply to a join arrives. Events from before the join must not
+    /// be delivered, and only the reply shows which ones those are.
     awaits_events: bool,
     /// Whether the clocks were restored from the previous run. If so, events that were fired since that run must still
     /// be delivered.
@@ -289,9 +290,10 @@ pub struct Gossip {
     ids: IdHolders,
     /// The current or upcoming vote on whether the local member owns its name.
     vote: Option<Vote>,
-    /// Whether the local member is merging the response to a join, and knew no other members when that join started.
+    /// Whether the local member knew no other live members when the reply to its join arrived. Set only while that
+    /// reply is being merged.
     joined_alone: bool,
-    /// The new members that the current packet has added.
+    /// The limit on how many new members the current packet may add.
     newcomers: Newcomers,
     /// The time at which the local member first learned of another member in this run.
     first_contact: Option<Instant>,

@@ -274,11 +274,10 @@ pub struct Member {
     pub incarnation: Incarnation,
     /// The state in failure detection.
     pub state: State,
-    /// The time at which the local member first saw this member. The time is reset whenever this member changes between
-    /// live and not live.
+    /// The local time at which this member was first seen, or last changed between live and not live.
     pub since: Instant,
-    /// The age that the member had at the time `since`. For a live member, the age is how long it has been live. For
-    /// any other member, the age is how long ago it failed or left.
+    /// The member's age at the time `since`. This is zero unless the member had already failed or left when it was
+    /// first seen. In that case, it is how long the member had been gone.
     pub aged: Duration,
     profile_incarnation: Incarnation,
     intent: Option<Intent>,
@@ -341,10 +340,11 @@ impl Member {
         Profile { address: self.address, tags: Arc::clone(&self.tags) }
     }
 
-    /// Returns whether a claim gives a different address for this live member. In that case, either two machines use
-    /// the same name, or the member has moved and the pool has not noticed yet. The known address is kept until the
-    /// member fails. There is no conflict between two runs of the same agent if their incarnations differ, because the
-    /// later run wins.
+    /// Returns whether a claim gives a different address for this live member. Either two machines use the same name,
+    /// or the member has moved and the pool has not noticed yet. The known address is kept until the member fails.
+    ///
+    /// A claim with the same agent ID and a different incarnation is not a conflict. It describes another run of the
+    /// same agent, and the later run wins.
     #[must_use]
     pub fn conflicts_with(&self, claim: &Claim) -> bool {
         self.state.is_live()

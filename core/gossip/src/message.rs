@@ -222,9 +222,8 @@ pub struct Record {
     pub state: State,
     /// The member's address and tags.
     pub profile: Profile,
-    /// The member's age. For a live member, this is how long it has been live. For any other member, this is how long
-    /// ago it failed or left. With the age, a receiver removes a dead member at the same time as the rest of the pool,
-    /// even if it learns of that member late.
+    /// How long the member has been live, or how long ago it failed or left. A receiver that learns of a dead member
+    /// late uses the age to remove that member at the same time as the rest of the pool.
     pub age: Duration,
     /// The latest intent.
     pub intent: Option<Intent>,

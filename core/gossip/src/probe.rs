@@ -32,7 +32,7 @@ const NACK_AFTER_PERCENT: u32 = 80;
 pub(super) struct Probe {
     seq: u64,
     target: Name,
-    /// The target's incarnation, which is suspected if no ack arrives.
+    /// The target's incarnation. If no ack arrives, the suspicion refers to this incarnation.
     incarnation: Incarnation,
     sent: Instant,
     /// The time at which the next probe begins.

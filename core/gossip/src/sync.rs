@@ -22,8 +22,8 @@ use lictor_base::time::Instant;
 /// The maximum total size of the user events in a push/pull message, in bytes.
 const EVENT_BYTES: usize = 512 << 10;
 
-/// The maximum number of concurrent exchanges. At this limit, the member starts no further exchanges to discover
-/// unknown members. Other exchanges are not limited.
+/// The number of concurrent push/pull exchanges at which the member stops starting extra exchanges to discover unknown
+/// members. Joins, periodic exchanges and reconnects ignore this limit.
 const MAX_EXCHANGES: usize = 8;
 
 /// A push/pull request that is waiting for its reply.
@@ -35,7 +35,7 @@ pub(super) struct Exchange {
     incarnation: Incarnation,
 }
 
-/// The allowance of new members for the current packet.
+/// The limit on how many new members the current packet may add.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Newcomers {
     /// The number of new members that can still be accepted.
@@ -221,8 +221,8 @@ impl Gossip {
         }
     }
 
-    /// Starts an exchange with a live member, because a push/pull message listed too many new members. If the rejected
-    /// members really exist, a later reply will include them.
+    /// Requests the full state from a random live member. Called after a push/pull message exceeded the limit on new
+    /// members, so that some were rejected. If those members really exist, a later reply will list them again.
     fn ask_for_more_members(&mut self) {
         if self.exchanges.len() < MAX_EXCHANGES
             && let Some(name) = self.pick(1, |member| member.state.is_live()).pop()
@@ -248,8 +248,8 @@ impl Gossip {
         }
     }
 
-    /// Adds a member that had already failed or left when the local member learned of it. The whole pool then agrees on
-    /// which members are missing. The member keeps its age, so the whole pool removes it at the same time.
+    /// Adds an unknown member that has already failed or left, so that the whole pool agrees on which members are
+    /// missing. The record's age is kept, so that the whole pool also removes the member at the same time.
     fn add_gone_member(&mut self, record: &Record) {
         let Record { name, incarnation, state, profile, age, intent } = record;
         if *incarnation > bounds::accusation(Incarnation(0)) {

@@ -23,7 +23,7 @@ impl Raft {
     /// [blank](Self::is_blank), and must be a voter in `configuration`. Otherwise the method does nothing and returns
     /// `false`.
     ///
-    /// The caller must ensure that no member ever belongs to another cluster, meaning one that was bootstrapped with a
+    /// The caller must ensure that none of these members ever belongs to a cluster that was bootstrapped with a
     /// different configuration.
     pub fn bootstrap(&mut self, now: Instant, configuration: Configuration) -> bool {
         if !self.is_blank() || !configuration.is_voter(self.id) {

@@ -103,9 +103,9 @@ impl Raft {
         }
     }
 
-    /// Stops replicating to removed servers. Replication continues until a server has received the log entry that
-    /// removes it, because that entry keeps the server from starting elections. The leader gives up earlier if the
-    /// server has been silent for an election timeout.
+    /// Stops replicating to each removed server once it has received the log entry that removes it. Without that entry,
+    /// the server would start elections. The leader also gives up on a removed server that needs a snapshot, or that
+    /// has been silent for an election timeout.
     pub(super) fn drop_removed_peers(&mut self) {
         let (latest, commit) = (self.membership.latest_index(), self.log.commit());
         if latest > commit {

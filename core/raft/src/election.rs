@@ -154,10 +154,10 @@ impl Raft {
         self.set_leader(None);
     }
 
-    /// Steps down, and starts no election for several election timeouts so that another server can win.
+    /// Steps down and stays out of elections for several election timeouts, so that another server can win.
     ///
-    /// Use this when a new leader cannot commit its first entry, because the followers have no disk space for the
-    /// preceding entries. Another server with a shorter log may still be able to make progress as the leader.
+    /// Use this when the followers have no disk space for a new leader's log, which prevents the leader from committing
+    /// its first entry. A leader with a shorter log may still make progress.
     pub fn step_aside(&mut self) {
         if self.is_leader() {
             self.step_down(StepDown::LogRefused);
@@ -383,8 +383,8 @@ mod tests {
         Entry { index: Index(index), term: Term(5), payload }
     }
 
-    /// This server must campaign despite its removal. The remaining voter lacks the removal entry, and cannot win an
-    /// election because its log is shorter.
+    /// Checks that a server still campaigns while its own removal is uncommitted. The only other voter cannot win,
+    /// because its log lacks the removal entry and is therefore shorter.
     #[test]
     fn server_with_uncommitted_removal_campaigns_without_its_own_vote() {
         let log = vec![configuration_entry(1, &[1, 2]), configuration_entry(2, &[2])];

@@ -161,7 +161,8 @@ impl Log {
         self.applied
     }
 
-    /// Returns the term of the entry at `index`, or `None` if the index is out of range. The base's index is in range.
+    /// Returns the term of the entry at `index`, or `None` if the log does not contain the index. The term is also
+    /// known for `base`, the position just before the first entry.
     #[must_use]
     pub fn term(&self, index: Index) -> Option<Term> {
         if index == self.base.index {
@@ -296,8 +297,8 @@ impl Log {
         }
     }
 
-    /// Returns the last position at which this log could match another log. The other log is known to contain
-    /// `position`. The result is the last entry whose index and term do not exceed those of `position`.
+    /// Returns the last entry whose index and term are both at most those of `position`. If another log contains
+    /// `position`, the two logs cannot match between the result and `position`.
     #[must_use]
     pub fn agreement_hint(&self, position: Position) -> Position {
         let mut index = position.index.min(self.last().index);

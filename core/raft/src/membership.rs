@@ -22,8 +22,8 @@ pub struct Membership {
     /// The index of the last entry that was examined.
     seen: Index,
     empty: Arc<Configuration>,
-    /// A term, and a configuration that the operator has forced (`raft/peers.json`). The forced configuration overrides
-    /// all configuration entries from that term or earlier.
+    /// The configuration that the operator has forced (`raft/peers.json`), paired with a term. It overrides all
+    /// configuration entries up to and including that term.
     forced: Option<(Term, Arc<Configuration>)>,
 }
 
@@ -74,8 +74,8 @@ impl Membership {
 
     /// Returns whether `id` is a voter, or is a former voter whose removal is not committed yet.
     ///
-    /// Such a server must be able to lead. It may be the only server whose log contains the removal entry, and then it
-    /// may be the only server that can win an election (thesis 4.2.2).
+    /// Such a former voter must be able to lead. If only its log has the removal entry, the other servers may be unable
+    /// to win an election (thesis 4.2.2).
     #[must_use]
     pub fn may_lead(&self, id: lictor_base::id::PeerId, commit: Index) -> bool {
         if self.latest().is_voter(id) || self.forced().is_some() {

@@ -102,7 +102,7 @@ pub enum MessageKind {
     HeartbeatReply {
         /// The round number from the heartbeat.
         round: Round,
-        /// Whether the sender is unfit to lead (see [`Raft::set_unfit_to_lead`](crate::Raft::set_hampered)).
+        /// Whether the sender is unfit to lead (see [`Raft::set_unfit_to_lead`](crate::Raft::set_unfit_to_lead)).
         hampered: bool,
     },
 }

@@ -45,8 +45,8 @@ pub struct Progress {
     pub commit_told: Index,
     /// The start of the current stall. Since then, messages have been in flight but `matched` has not advanced.
     stalled_since: Instant,
-    /// The heartbeat round that follows the leader's oldest unacknowledged message. This is the first round that
-    /// started after the message was sent, or `None` if no round has started yet.
+    /// The first heartbeat round that started after the oldest unacknowledged message was sent, or `None` if none has
+    /// started yet. Once the follower answers this round, that message no longer counts as in transit.
     trailing_round: Option<Round>,
     /// How much of the latest snapshot has been sent to the follower, in bytes. The count is reset to zero once the
     /// follower has caught up.
@@ -137,7 +137,7 @@ impl Progress {
         self.next
     }
 
-    /// Returns the state that determines how the leader will treat this follower. Times are relative to `present`.
+    /// Returns this follower's progress with times relative to `present`, so that the model checker can compare states.
     pub(super) fn relative(&self, present: Present) -> impl Serialize {
         let Self { matched, next, mode, heard, able, round, commit_told, stalled_since, trailing_round, .. } = self;
         let trailing_round = trailing_round.filter(|_| self.has_unanswered()).map(|trailing| trailing.max(*round));
@@ -293,8 +293,8 @@ impl Progress {
     /// Records the follower's reply for the transfer `number`. The follower has all chunks before `next`. If `missing`
     /// is set, the follower still lacks that chunk.
     ///
-    /// A reply may acknowledge fewer chunks than an earlier reply. It is then treated as delayed and is ignored. If the
-    /// transfer has stalled, however, such a reply means that the follower has restarted.
+    /// A reply that acknowledges fewer chunks than before is normally just late, and is ignored. In a stalled transfer,
+    /// such a reply means that the follower has restarted, so the transfer starts over.
     pub fn acked_piece(&mut self, number: u64, next: u32, missing: Option<u32>, now: Instant) {
         let Mode::Snapshot(slot) = &mut self.mode else { return };
         let Some(transfer) = slot.as_mut().filter(|transfer| transfer.number == number) else { return };
@@ -493,8 +493,8 @@ mod tests {
         assert!(progress.may_send(Index(9), Instant::from_millis(2000), &Options::default()));
     }
 
-    /// A follower with a full disk accepts no entries. It acknowledges the entries that it has and rejects later
-    /// appends.
+    /// Checks that the leader pauses between retries to a follower whose disk is full. Such a follower acknowledges the
+    /// entries that it already has, and rejects later appends.
     #[test]
     fn follower_with_a_full_disk_is_retried_only_after_a_pause() {
         let (config, now) = (Options::default(), Instant::ZERO);

@@ -47,7 +47,7 @@ impl ReadIndexRounds {
         self.confirmed_start
     }
 
-    /// Returns the part of the state that affects reads and votes, with times relative to `present`.
+    /// Returns the state of the rounds with times relative to `present`, so that the model checker can compare states.
     pub(super) fn relative(&self, present: Present) -> impl Serialize + use<> {
         let Self { current, confirmed, confirmed_start, open, requested } = self;
         let open: Vec<_> = open.iter().map(|(round, start)| (*round, present.age(*start))).collect();
@@ -138,9 +138,9 @@ impl Raft {
     /// Returns the latest round that a majority has acknowledged. Returns `None` if this server is not the leader or
     /// has not yet applied an entry from its own term.
     ///
-    /// A leader knows the true commit index only after it commits an entry from its own term (thesis 6.4). That entry
-    /// must also be applied. Committing the entry can also commit writes that earlier leaders have acknowledged. A read
-    /// in the same batch must see those writes.
+    /// A leader knows the true commit index only after it commits an entry from its own term (thesis 6.4). Committing
+    /// is not enough, though. The preceding entries may hold writes that earlier leaders acknowledged, and a read in
+    /// the same batch would miss those writes until they are applied.
     #[must_use]
     pub fn confirmed_round(&self) -> Option<Round> {
         match &self.role {
@@ -193,8 +193,8 @@ mod tests {
     use lictor_base::id::{Index, Term, WriteSeq};
     use lictor_base::rng::Rng;
 
-    /// A server without durable state restarts as a new server after a crash, and may then vote for any candidate. It
-    /// must therefore not count towards a lease.
+    /// Checks that a server with an empty disk answers no heartbeat until it has written to disk. After a crash, it
+    /// would otherwise look like a new server and could vote at once, which would break the leader's lease.
     #[test]
     fn new_server_confirms_no_leader_before_a_durable_write() {
         let members = (1..=3).map(|n| (PeerId::numbered(n), "127.0.0.1:8300".parse().unwrap()));

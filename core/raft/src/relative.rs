@@ -10,7 +10,7 @@ use lictor_base::time::{Duration, Instant};
 #[derive(Clone, Copy)]
 pub(super) struct Present {
     now: Instant,
-    /// The cap on ages. All times that are older than this are treated as equal.
+    /// The maximum age of a timestamp. Greater ages are clamped to this value, so they compare as equal.
     oldest: Duration,
 }
 

@@ -104,8 +104,8 @@ impl Raft {
         self.stable.send_when_durable(leader, Message { term: self.term, kind: MessageKind::Appended { matched } });
     }
 
-    /// Resets a follower's progress because a different machine now uses the follower's ID. One machine's disk may be a
-    /// copy of the other's, so the new machine may lack entries that the old machine acknowledged.
+    /// Resets a follower's progress because a different machine now uses the follower's ID. The new machine may run on
+    /// an older copy of the disk, and so lack entries that the previous machine acknowledged.
     pub fn forget_follower(&mut self, id: PeerId) {
         let last = self.log.last().index;
         let Role::Leader(leader) = &mut self.role else { return };

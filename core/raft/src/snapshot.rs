@@ -235,8 +235,8 @@ impl Raft {
         alive.map(super::Progress::needs_from).min()
     }
 
-    /// Returns `kept_bytes` plus the size of the largest snapshot that was sent to a follower. Only followers that are
-    /// still catching up count.
+    /// Returns how many bytes of log to keep for lagging followers. This is `kept_bytes` plus the largest amount of
+    /// snapshot data sent to any follower that is still catching up.
     fn with_snapshot_bytes(&self, kept_bytes: usize) -> usize {
         let Role::Leader(leader) = &self.role else { return kept_bytes };
         kept_bytes.saturating_add(leader.progress.values().map(super::Progress::snapshot_bytes).max().unwrap_or(0))

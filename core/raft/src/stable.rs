@@ -16,7 +16,8 @@ use lictor_base::id::{Index, PeerId, Term, WriteSeq};
 #[derive(Clone, Copy, Debug)]
 struct Pending {
     seq: WriteSeq,
-    /// The last index that this write makes durable in the current log.
+    /// The last log index that is durable once this write completes. Entries that were truncated in the meantime do not
+    /// count.
     covers: Index,
     hard_state: HardState,
 }
@@ -81,8 +82,8 @@ impl Stable {
         }
     }
 
-    /// Returns a description of which messages wait for which writes. The description numbers the writes relative to
-    /// the last durable write.
+    /// Returns the pending writes and the messages that wait for them, so that the model checker can compare states.
+    /// Sequence numbers are relative to the last durable write.
     pub(super) fn relative(&self) -> impl Serialize {
         let Self { written, durable, unstable_base, hard_state, durable_hard_state, .. } = self;
         let vote = |hard_state: &HardState| (hard_state.term, hard_state.vote);

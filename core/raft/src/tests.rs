@@ -139,8 +139,8 @@ fn extreme_numbers_never_panic() {
     }
 }
 
-/// A leader belongs to the quorum that grants its lease. It remains part of that quorum even after it learns of a
-/// higher term.
+/// Checks that a deposed leader grants no vote until one election timeout after its lease began. The leader is itself
+/// part of the quorum behind its lease, even after it learns of a higher term.
 #[test]
 fn deposed_leader_observes_its_own_vote_block() {
     let mut raft = server(&[1, 2, 3]);

@@ -27,7 +27,7 @@ pub(super) struct LeadershipTransfer {
 }
 
 impl LeadershipTransfer {
-    /// Returns the state that determines how the transfer proceeds. Times in the result are relative to `present`.
+    /// Returns the transfer's state with times relative to `present`, so that the model checker can compare states.
     pub(super) fn relative(self, present: Present) -> impl Serialize {
         (self.to, present.until(self.deadline), self.timeout_now_sent)
     }

@@ -62,8 +62,8 @@ pub(crate) struct BodyWriter<'m> {
     /// The lease for the current chunk, if its memory comes from a budget.
     held: Option<Lease>,
     chunks: Vec<Bytes>,
-    /// The length of the body so far, or `None` while the budget is not exhausted. Once the budget is exhausted, the
-    /// writer only counts the bytes and discards them.
+    /// The length of the body so far. Set only after the memory budget is exhausted, when the writer discards the bytes
+    /// and just counts them.
     counted: Option<usize>,
     is_truncated: bool,
 }

@@ -69,8 +69,9 @@ fn service_with(
     })
 }
 
-/// Formats an error, and prefixes it with the definition's ID or name if there is one. A list of type errors in
-/// Consul's format already names the keys, so such a list gets the prefix only if `one_of_many` is true.
+/// Formats an error, prefixed with the ID or name of the service or check, if it has one. `one_of_many` is true if the
+/// definition is part of a list. Otherwise, Consul-style type errors get no prefix, because they already name the
+/// faulty keys.
 fn named(what: &str, value: &Value, why: &DecodeError, one_of_many: bool) -> String {
     if why.is_list() && !one_of_many {
         return why.to_string();
@@ -197,7 +198,8 @@ fn options(fields: &Fields<'_>, is_run: bool) -> CheckOptions {
     options
 }
 
-/// Converts an interval or a TTL from nanoseconds. A negative value becomes 1 ns, because zero means unset.
+/// Converts an interval or a TTL from nanoseconds. A negative value is clamped to 1 ns rather than zero, because zero
+/// would mean that the field is unset.
 fn at_least(nanos: i64) -> Duration {
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(1))
 }

@@ -16,8 +16,8 @@ pub(crate) fn object<T>(value: &Value, read: impl FnOnce(&Fields<'_>) -> T) -> R
     object_with_paths(value, read).map_err(|fault| fault.text)
 }
 
-/// Decodes an object like [`object`], but adds the field's path to errors about durations. Consul does not report that
-/// path.
+/// Decodes an object like [`object`]. If a duration is invalid, the error also gives the field's path, which Consul's
+/// error does not.
 pub(crate) fn object_with_paths<T>(value: &Value, read: impl FnOnce(&Fields<'_>) -> T) -> Result<T, DecodeError> {
     let empty = Map::new();
     let map = match value {
@@ -60,7 +60,8 @@ pub(crate) struct DecodeError {
 }
 
 impl DecodeError {
-    /// Returns whether the error is a list of type errors in Consul's format. Such an error has no separate path.
+    /// Returns whether this error is a Consul-style list of type errors. Such a list names the fields in its text, so
+    /// `place` is empty.
     pub(crate) fn is_list(&self) -> bool {
         self.place.is_empty()
     }

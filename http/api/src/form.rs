@@ -21,9 +21,11 @@ pub(crate) type Table = &'static [(&'static str, &'static [Route])];
 pub struct Route {
     /// The HTTP methods, separated by `, `.
     pub(crate) methods: &'static str,
-    /// The path relative to `/v1/`. If the path ends with a slash, a name follows it.
+    /// The path relative to `/v1/`. A trailing slash means that a variable part follows, such as a key or a service
+    /// name.
     pub(crate) path: &'static str,
-    /// The placeholder for the name, as the documentation shows it. Includes any suffix, as in `<name>/execute`.
+    /// The documentation's placeholder for the variable part of the path. Includes any fixed suffix, as in
+    /// `<name>/execute`.
     pub(crate) name: &'static str,
     pub(crate) parse: fn(Form<'_>) -> Parsing,
     /// The query parameters other than `token` and `pretty`, separated by spaces.
@@ -43,7 +45,8 @@ impl Route {
         self.path
     }
 
-    /// Returns the name at the end of `path`, or `None` if `path` does not match this route.
+    /// Returns the variable part at the end of `path`, such as a key. Returns `None` if `path` does not match this
+    /// route.
     pub(crate) fn name_in<'p>(&self, path: &'p [u8]) -> Option<&'p [u8]> {
         path.strip_prefix(self.path.as_bytes()).filter(|name| name.is_empty() || self.path.ends_with('/'))
     }
@@ -82,7 +85,7 @@ pub(crate) struct Form<'f> {
     pub(crate) route: &'static Route,
     pub(crate) table: Table,
     pub(crate) method: &'f Method,
-    /// The name at the end of the path. It may contain slashes or be empty.
+    /// The variable part at the end of the path, such as a key or a service name. It may contain slashes or be empty.
     pub(crate) name: &'f [u8],
     pub(crate) params: &'f Params<'f>,
     pub(crate) headers: &'f HeaderMap,
@@ -211,8 +214,8 @@ pub(crate) enum Shape {
 }
 
 impl PartialEq for Shape {
-    /// Compares shapes, and compares their functions by address. A function may have several addresses, so equal shapes
-    /// may compare as unequal. At worst, two equal `Question`s are then not coalesced.
+    /// Compares two shapes. `Own` shapes are compared by function address. One function may have several addresses, so
+    /// equal shapes may compare as unequal. At worst, this prevents two identical requests from being coalesced.
     fn eq(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Own(one), Self::Own(other)) => fn_addr_eq(*one, *other),

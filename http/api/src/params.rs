@@ -103,7 +103,8 @@ impl<'q> Params<'q> {
         self.text("token").or(header.filter(|token| !token.is_empty()).map(Cow::Borrowed))
     }
 
-    /// Builds the call for `request`, with the datacenter and the token from the parameters or the header.
+    /// Builds the agent call for `request`. The datacenter comes from `?dc`. The token comes from `?token`, with
+    /// `header_token` as the fallback.
     pub fn call(&self, request: impl Into<Request>, header_token: Option<&str>) -> Call {
         Call {
             datacenter: self.datacenter(),

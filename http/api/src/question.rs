@@ -74,7 +74,8 @@ impl Question {
         response
     }
 
-    /// Returns the headers that describe how the read was served, or `None` if the headers depend on the reply.
+    /// Returns the `ReadHeaders` if they are known before the agent replies. Returns `None` for reads with `?cached` or
+    /// `?max_stale`, whose headers depend on the reply.
     #[must_use]
     #[inline]
     pub fn fixed_headers(&self) -> Option<ReadHeaders> {

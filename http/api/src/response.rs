@@ -23,12 +23,12 @@ const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
 
-/// The header that shows that the status code reports a service's health. In such a response, an error status does not
-/// mean that the agent has failed.
+/// The header that marks a response as a report on a service's health. In such a response, an error status describes
+/// the service, and does not mean that the agent has failed.
 pub const HEALTH_REASON: HeaderName = HeaderName::from_static("x-consul-reason");
 
-/// The header that confirms that the agent has applied a parameter. Clients need the confirmation for parameters that
-/// Consul and older agents silently ignore.
+/// The header with which the agent confirms that it applied a query parameter. Clients need this confirmation, because
+/// Consul and older agents silently ignore some parameters.
 pub const APPLIED: HeaderName = HeaderName::from_static("x-lictor-applied");
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -208,7 +208,8 @@ pub(crate) fn read(meta: &ReadMeta, value: &impl Serialize, target: Target<'_>) 
     response
 }
 
-/// Returns a JSON response with an index that does not come from replicated data.
+/// Returns a JSON response with `index` in its index header. Use this for data that is not replicated through raft,
+/// such as user events.
 pub(crate) fn indexed(index: u64, value: &impl Serialize, target: Target<'_>) -> HttpResponse {
     let mut response = json(value, target);
     response.headers_mut().insert(INDEX, HeaderValue::from(index));

@@ -29,8 +29,10 @@ const fn row(
 }
 
 /// All routes, grouped by subject. The most frequently used routes come first. Rows with the same path must be
-/// adjacent. If none of the rows for a path lists the request's method, the first of these rows handles the request.
-/// That row's parser may reject the method, or accept it as Consul does for many routes.
+/// adjacent.
+///
+/// A request with an unlisted method goes to the first row for its path. That row's parser decides whether to reject
+/// the method, because Consul accepts any method on many routes.
 #[rustfmt::skip]
 pub(crate) static SUBJECTS: Table = &[
     ("Keys", &[
@@ -426,7 +428,8 @@ pub(crate) static SUBJECTS: Table = &[
 pub(crate) enum Found<'p> {
     /// The matching route, and the name at the end of the path.
     Route(&'static Route, &'p [u8]),
-    /// A redirect to this path, relative to `/v1/`. The request lacked the trailing slash that precedes the name.
+    /// A redirect that adds a missing trailing slash, as from `kv` to `kv/`. The value is the new path, relative to
+    /// `/v1/`.
     Moved(&'static str),
     Nothing,
 }

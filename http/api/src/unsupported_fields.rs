@@ -1,7 +1,10 @@
-//! Rejects fields of Consul's objects that Lictor does not store.
+//! Rejects requests that set an unsupported Consul field.
 //!
-//! Silently dropping one of these fields would change the object's meaning. However, a field is ignored if it has its
-//! zero value, because clients send many such fields. Fields that Consul does not know are also ignored.
+//! Lictor does not store these fields, and silently dropping one would change the object's meaning. Two kinds of fields
+//! are ignored instead of rejected:
+//!
+//! - Fields that have their zero value, because clients send many of them.
+//! - Fields that Consul does not know either.
 
 use lictor_core::registrations::validation::{is_mesh_kind, is_set};
 use serde_json::Value;

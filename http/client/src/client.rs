@@ -346,8 +346,9 @@ impl Response {
         self.headers.get(name)?.to_str().ok()?.parse().ok()
     }
 
-    /// Fails with [`Error::Unsupported`] unless the agent confirms that it has applied `parameter`. Error responses
-    /// other than 404 are returned unchanged, so that the caller reports the agent's message.
+    /// Checks that the agent applied the query parameter `parameter`. Fails with [`Error::Unsupported`] if a 200 or 404
+    /// response lacks the confirmation header. Responses with any other status are returned unchanged, so that the
+    /// caller can report the agent's error message.
     pub(crate) fn confirmed(self, parameter: &str) -> Result<Self> {
         let is_answer = matches!(self.status, StatusCode::OK | StatusCode::NOT_FOUND);
         if is_answer && self.headers.get(lictor_api::response::APPLIED).is_none_or(|applied| applied != parameter) {
@@ -369,8 +370,8 @@ impl Response {
         decode(&self.ok()?)
     }
 
-    /// Decodes the body like [`json`](Self::json), but accepts a second status besides 200. The argument `also` is that
-    /// status. A response with that status must have a JSON object as its body.
+    /// Decodes the body like [`json`](Self::json), but accepts one extra status code, given in `also`. The extra status
+    /// counts as success only if the body is a JSON object.
     pub(crate) fn json_despite<T: DeserializeOwned>(self, also: StatusCode) -> Result<T> {
         if self.status == also && self.body.starts_with(b"{") { decode(&self.body) } else { self.json() }
     }

@@ -22,8 +22,8 @@ use crate::transport::{Body, BoxError, BoxFuture, Transport, TransportError};
 
 /// The default number of idle connections that are kept.
 const MAX_IDLE: usize = 8;
-/// The idle timeout for pooled connections. It is far below the idle timeouts of agents and proxies, so that the other
-/// side does not close a connection during a write. The outcome of such a write would be unknown.
+/// The idle timeout for pooled connections. It is much shorter than the idle timeouts of agents and proxies. Otherwise
+/// they could close a connection just as the client sends a write, which would leave the write's outcome unknown.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A byte stream to an agent.

@@ -40,7 +40,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 static INDEXES: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r#",\s*"(?:Create|Modify)Index":\s*[0-9]+"#).expect("the pattern is valid"));
 
-/// A query that is repeated whenever its result changes. See [`Query::watch`].
+/// A repeating query that reports each change in its result. See [`Query::watch`].
 #[derive(Debug)]
 #[must_use = "a watch does nothing until `next` is awaited"]
 pub struct Watch<T> {
@@ -155,7 +155,8 @@ fn to_json(value: &impl Serialize) -> Result<String> {
     serde_json::to_string(value).map_err(|error| Error::Decode(error.to_string()))
 }
 
-/// A watch type of `lictor watch`, for programs that choose the type at run time. See [`Client::watch_json`].
+/// The data to watch, for programs that choose it at run time. The variants correspond to the watch types of
+/// `lictor watch`. See [`Client::watch_json`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Subject {
@@ -239,8 +240,8 @@ fn line(response: Response, format: fn(&[u8]) -> Result<String>) -> Result<Strin
     if response.status == StatusCode::NOT_FOUND { Ok("null".to_owned()) } else { format(&response.ok()?) }
 }
 
-/// A key/value entry in the form that a watch handler receives. Consul's Go client orders the fields differently from
-/// the agent.
+/// A key/value entry as it is passed to a watch handler. The field order matches Consul's Go client, and differs from
+/// the order in the agent's responses.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct HandlerEntry {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use lictor_core::api::{Call, Reply};
 
-/// The function that handles calls. It is boxed so that the server, including warp and hyper, is compiled only once
-/// instead of once per function type.
+/// The function through which the HTTP server calls the agent. It is boxed instead of generic, so that the server code,
+/// including warp and hyper, is compiled only once.
 pub(crate) type Backend = Arc<dyn Fn(Call) -> BoxFuture<'static, Reply> + Send + Sync>;
 
 /// Boxes the function that handles calls.

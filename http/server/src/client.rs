@@ -34,7 +34,7 @@ pub(crate) struct Client {
     requests: AtomicUsize,
 }
 
-/// A guard that counts a request as in progress until it is dropped.
+/// A guard that marks a request as in progress for as long as the guard exists.
 pub(crate) struct Served(Arc<AtomicUsize>);
 
 impl Drop for Served {
@@ -126,9 +126,10 @@ impl fmt::Display for Client {
     }
 }
 
-/// The grace period for a half-closed connection. A client that has closed its half may have disconnected, or may still
-/// be waiting for the response, which Go's server permits. When the grace period ends, the client's blocking queries
-/// are cancelled.
+/// The grace period for a half-closed connection. When it ends, the client's blocking queries are cancelled.
+///
+/// EOF does not prove that the client has disconnected. Go's server lets a client close its write half and still wait
+/// for the response.
 const HALF_CLOSED: Duration = Duration::from_secs(2);
 
 /// The maximum number of body bytes per read. hyper keeps a buffer of twice this size for each connection. Without the limit, that buffer

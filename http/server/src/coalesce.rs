@@ -97,8 +97,8 @@ struct CacheEntry {
 
 /// A serialized large response.
 struct Answer {
-    /// The time of the call to the agent, or an earlier time. The response is fresh enough for every request that
-    /// arrived before this time.
+    /// A timestamp taken no later than the agent call that produced this response. Any request that arrived before this
+    /// time can reuse the response.
     asked: Instant,
     source: Source,
     status: StatusCode,
@@ -111,8 +111,8 @@ struct Answer {
 enum Source {
     /// The agent's reply without its metadata. The reply shares its rows with the store.
     Rows(Response),
-    /// Two values: a hash over the keys and their modify indexes, and the query's index. The query's index is included
-    /// because it also changes when a snapshot is restored.
+    /// The fingerprint of a KV listing. The first field is a hash of the keys and their modify indexes. The second
+    /// field is the read's index, which is needed to detect a snapshot restore.
     Entries(u64, Index),
     Unknown,
 }
@@ -251,8 +251,8 @@ impl Coalescer {
         self.watchers.convert(question, reply).map(response::of)
     }
 
-    /// Returns the cache entry and the response headers for a request. Returns `None` if the request cannot be
-    /// coalesced without first calling the agent.
+    /// Looks up a request in the cache before the agent is called. Returns the cache entry and the response headers.
+    /// Returns `None` on a cache miss, for a blocking query, or if the headers depend on the agent's reply.
     fn find_shared(&self, question: &mut Question) -> Option<(Arc<CacheEntry>, ReadHeaders)> {
         let headers = question.fixed_headers().filter(|_| !blocks(&question.call))?;
         stop_blocking(&mut question.call);

@@ -139,9 +139,10 @@ impl ConnectionSlots {
         }
     }
 
-    /// Waits for a free slot, which [`enter`](Self::enter) can then take. After a wait has timed out, later calls
-    /// return immediately, so that further clients are rejected without delay. Calls start to wait again once a
-    /// connection has obtained a slot.
+    /// Waits up to `TIMEOUT` for a free slot, which [`enter`](Self::enter) can then take.
+    ///
+    /// A timeout marks the server as full until some connection obtains a slot. While the server is full, this method
+    /// returns immediately, so that new clients are rejected without delay.
     pub(crate) async fn wait(&self) {
         if self.places.available_permits() > 0 || self.is_full.load(Ordering::Relaxed) {
             return;

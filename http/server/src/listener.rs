@@ -39,7 +39,7 @@ pub type Handshake = Arc<dyn Fn(BoxedStream) -> Pin<Box<dyn Future<Output = Secu
 /// `Err` holds the reason for rejecting the client, which is logged.
 pub type Secured = Result<Option<BoxedStream>, String>;
 
-/// An accepted stream. Plain TCP, which most clients use, avoids dynamic dispatch.
+/// An accepted stream. Most clients use plain TCP, so that case is not boxed and needs no dynamic dispatch.
 pub(crate) type Accepted = Either<TcpStream, BoxedStream>;
 
 /// A source of HTTP connections: a TCP socket, a Unix socket or an in-process channel.

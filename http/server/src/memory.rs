@@ -18,8 +18,8 @@ use warp::http::header::{HeaderValue, RETRY_AFTER};
 
 use crate::response::{self, HttpResponse};
 
-/// The memory limits for request bodies and for responses. Request bodies and their connection buffers together use up
-/// to 128 MiB.
+/// The memory limits for all request bodies (`BODIES`) and for all responses (`ANSWERS`). Connection buffers come on
+/// top of `BODIES`, and bring the total for requests to at most 128 MiB.
 const BODIES: usize = 112 << 20;
 const ANSWERS: usize = 96 << 20;
 
@@ -80,7 +80,7 @@ impl Memory {
         }
     }
 
-    /// Returns an empty share for a new request.
+    /// Returns an empty memory reservation for a new request's body.
     pub(crate) fn share(&self) -> Share {
         Share { bodies: Arc::clone(&self.bodies), held: Mutex::default() }
     }

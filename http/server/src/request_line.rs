@@ -3,7 +3,8 @@
 
 use tokio::io::ReadBuf;
 
-/// The parser's position relative to the request line. It is tracked only while no request is in progress.
+/// The position in a connection's input: before, inside or after the HTTP request line. The position is tracked only
+/// between requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Place {
     #[default]
@@ -16,7 +17,7 @@ enum Place {
 #[derive(Debug, Default)]
 pub(crate) struct RequestLines {
     place: Place,
-    /// The connection's request count at the start of the current line.
+    /// The number of requests that the connection had received when the current request line began.
     requests: usize,
     /// Escaped bytes that have not been read yet.
     rest: Vec<u8>,
@@ -78,7 +79,7 @@ impl RequestLines {
     }
 }
 
-/// A lookup table that marks the bytes that end the line or must be escaped.
+/// A lookup table, indexed by byte. It is `true` for the line feed and for every byte that must be escaped.
 static ENDS_SCAN: [bool; 256] = {
     let mut table = [false; 256];
     let mut byte = 0;

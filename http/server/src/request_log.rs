@@ -73,8 +73,8 @@ impl RequestLog {
     }
 }
 
-/// Redacts any token in a path. Returns the path to log and the masked segment. The segment is empty if the path had no
-/// token.
+/// Redacts any token in a path. Returns the redacted path, and the original text of the path segment that held the
+/// token. That text is empty if the path had no token.
 fn without_secrets(raw: &str, known: &[&str]) -> (String, String) {
     let Some(decoded) = path::decode(raw) else { return ("(malformed)".to_owned(), String::new()) };
     // Normalize the path first, because percent-encoding and dot segments could hide a route from the redaction.

@@ -42,7 +42,8 @@ pub struct Served {
     pub path: Option<&'static str>,
     /// The status code of the response.
     pub status: u16,
-    /// The reason why the request was rejected, if it is one of [`Served::REFUSALS`].
+    /// The reason why the request was rejected, as a value from [`Served::REFUSALS`]. `None` if none of those reasons
+    /// applies.
     pub refusal: Option<&'static str>,
     /// The time that the request took, from receiving its headers until the response headers were ready.
     pub duration: Duration,

@@ -55,8 +55,8 @@ impl WatcherResponses {
         response
     }
 
-    /// Caches a response. It replaces the previous response to the same question. If there is none and the cache is
-    /// full, the oldest response is evicted.
+    /// Caches a response, replacing any previous response to the same question. If the cache would overflow, evicts the
+    /// oldest response.
     fn insert(&self, serialized: Serialized) {
         let mut cache = self.lock();
         let previous = cache.iter().position(|cached| cached.question == serialized.question);

@@ -188,7 +188,11 @@ mod tests {
     use super::*;
     use crate::process::testing::tasks;
 
-    /// Reports the service `pay` as serving, names that end in `?` as not found, and all others as not serving.
+    /// Handles a request as a fake gRPC health service. The result depends on the service name:
+    ///
+    /// - `pay` is serving.
+    /// - A name that ends in `?` is not found.
+    /// - Any other service is not serving.
     async fn serve(
         request: Request<Incoming>,
     ) -> Result<Response<http_body_util::combinators::BoxBody<Bytes, Infallible>>, Infallible> {

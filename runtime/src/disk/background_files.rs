@@ -80,8 +80,10 @@ impl BackgroundFiles {
     }
 
     /// Overwrites part of an existing file, and syncs the file. Returns `false` if the file cannot be opened or is too
-    /// short. This does not affect `self.current`, which may be a large snapshot. That file stays open and keeps its
-    /// preallocated blocks.
+    /// short.
+    ///
+    /// The write uses a separate file handle. `self.current`, which may be a large snapshot, therefore stays open and
+    /// keeps its preallocated blocks.
     fn overwrite(&mut self, name: &FileName, offset: u64, bytes: &[u8]) -> Result<bool, FilesError> {
         let Ok(mut open) = Open::existing(&self.directory.join(name)) else { return Ok(false) };
         if open.size < offset + bytes.len() as u64 {

@@ -16,11 +16,12 @@ use super::system::{self, FilesError, Open, allocate, failed, is_full};
 /// The size limit for coalescing consecutive writes into one write.
 const COALESCE_BYTES: usize = 256 << 10;
 
-/// The size limit of a small write. Only small writes cause the space ahead to be filled with zeros. Zero-filling
-/// writes every byte twice, so it does not pay off for larger writes.
+/// The maximum size of a write that triggers zero-filling. Filling the reserved space ahead with zeros speeds up later
+/// syncs. It also means that every byte is written twice, so it does not pay off for larger writes.
 const SMALL_BYTES: usize = 32 << 10;
 
-/// The maximum number of open files. Files are closed in name order, because the log is append-only.
+/// The maximum number of open files. At the limit, files are closed in name order. This closes the oldest log files
+/// first, which an append-only log is least likely to need.
 const OPEN_FILES: usize = 8;
 
 /// The log writer's access to the files of a data directory.
@@ -194,8 +195,8 @@ impl Files {
         system::rename(&self.directory.join(name), &self.directory.join(to))
     }
 
-    /// Closes a file that the background thread is removing, because the OS does not free a file's space while the file
-    /// is open.
+    /// Closes a file that the background thread is removing. The OS frees a removed file's space only after the file is
+    /// closed.
     pub(crate) fn close(&mut self, name: &str) {
         if self.dirty.as_deref() != Some(name) {
             self.open.remove(name);
@@ -251,8 +252,8 @@ impl Files {
         Ok(self.open.get_mut(name).expect("the file was opened above"))
     }
 
-    /// Closes idle files until another file can be opened. A file stays open if its changes or its directory entry are
-    /// not synced yet. Closing such a file would lose the only record that a sync is pending.
+    /// Closes idle files to make room under the `OPEN_FILES` limit. Skips files with unsynced changes or an unsynced
+    /// directory entry, because pending syncs are tracked only for open files.
     fn close_some(&mut self) {
         while self.open.len() >= OPEN_FILES {
             let idle = self.open.iter().find(|(name, open)| self.dirty.as_ref() != Some(*name) && open.is_settled());

@@ -24,7 +24,7 @@ static ZEROS: [u8; 16 << 10] = [0; 16 << 10];
 
 #[cfg(test)]
 thread_local! {
-    /// The number of sync failures to inject. That many upcoming file syncs on this thread fail with `ENOSPC`.
+    /// The number of upcoming file syncs on this thread that fail with an injected `ENOSPC` error.
     pub(super) static SYNCS_WITHOUT_SPACE: std::cell::Cell<u32> = const { std::cell::Cell::new(0) };
 }
 
@@ -124,8 +124,8 @@ impl Open {
         Ok(())
     }
 
-    /// Fills the reserved space after `end` with zeros. Does nothing if `end` has not yet reached the unwritten part of
-    /// the file.
+    /// Writes zeros into the reserved space after the offset `end`. Does nothing if the bytes at `end` have already
+    /// been written or zero-filled.
     ///
     /// The file's contents do not change, but later syncs are faster. Without the zeros, the first sync of a reserved
     /// block must also mark the block as written, which doubles the sync time.

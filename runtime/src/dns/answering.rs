@@ -19,8 +19,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::message::{Request, Transport};
 use super::{ANSWER_TIMEOUT, Resolver};
 
-/// The timeout for resolving the names that an answer refers to. DNS resolvers give up after 5 s, and an answer with an
-/// unresolved name is better than no answer.
+/// The timeout for resolving the targets of an answer's CNAME, SRV and NS records. DNS resolvers give up after 5 s, and
+/// an answer with an unresolved target is better than no answer.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A parsed query, with its transport and source address.
@@ -116,8 +116,8 @@ impl Resolver {
         following.into_answer()
     }
 
-    /// Resolves a name that an answer refers to, and returns its records. The records come from the catalog, or from
-    /// the recursors if the client requested recursion.
+    /// Resolves the target of a CNAME, SRV or NS record, and returns the target's records. Names in the cluster are
+    /// looked up in the catalog. External names go to the recursors, but only if the client requested recursion.
     async fn find(self: &Arc<Self>, question: &Question, asked: &Asked) -> Vec<Record> {
         let mut lookup = dns::look_up(&self.options.load().names, question.clone());
         loop {

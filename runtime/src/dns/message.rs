@@ -58,8 +58,8 @@ impl Request {
         }
     }
 
-    /// Builds a query for a recursor, to resolve a name that an answer refers to. Returns the request and its encoding,
-    /// or `None` if the name is not a valid DNS name.
+    /// Builds an A or AAAA query for a recursor, to resolve the target of a CNAME, SRV or NS record. Returns the
+    /// request and its encoding, or `None` if the target is not a valid DNS name.
     pub fn about(question: &Question, id: u16) -> Option<(Self, Vec<u8>)> {
         let kind = if question.kind == Kind::Aaaa { RecordType::AAAA } else { RecordType::A };
         let mut message = Message::new(id, MessageType::Query, OpCode::Query);
@@ -153,16 +153,16 @@ impl Request {
         self.response(ResponseCode::ServFail).to_vec().unwrap_or_default()
     }
 
-    /// Returns an error response that relays a recursor's error `code`. The response has no EDNS record, so that the
-    /// client also retries without EDNS (RFC 6891 section 7).
+    /// Returns a response that relays a recursor's error `code` to the client. The response omits the EDNS record,
+    /// which tells the client to retry without EDNS (RFC 6891 section 7).
     pub fn failed_elsewhere(&self, code: ResponseCode) -> Vec<u8> {
         let mut response = self.response(code);
         response.edns = None;
         response.to_vec().unwrap_or_default()
     }
 
-    /// Returns the maximum number of records that a lookup needs to find. This number is one more than the client can
-    /// receive.
+    /// Returns the maximum number of records that a lookup needs to find: as many as the client can receive, plus one
+    /// to detect truncation.
     pub fn most_records(&self, options: &Options, transport: Transport) -> usize {
         self.max_answers(options, transport).min(self.max_bytes(transport) / MIN_RECORD_BYTES).saturating_add(1)
     }
@@ -262,7 +262,8 @@ pub enum Reply {
     Failure(ResponseCode),
 }
 
-/// Returns whether `record` identifies a host. A client can use any of the hosts in an answer, so some may be omitted.
+/// Returns whether `record` is an A, AAAA, SRV or NS record. Such records name interchangeable hosts, so a response may
+/// omit some of them.
 fn is_host(record: &Record) -> bool {
     matches!(record.data, Data::A(_) | Data::Aaaa(_) | Data::Srv { .. } | Data::Ns(_))
 }

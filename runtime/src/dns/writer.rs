@@ -11,8 +11,8 @@ use lictor_core::dns::{Data, Record, is_valid};
 /// The size of a DNS message header.
 pub(super) const HEADER_BYTES: usize = 12;
 
-/// The maximum offset in a compression pointer (RFC 1035 section 4.1.4). The next constant holds the bits that mark a
-/// pointer.
+/// The maximum offset in a compression pointer (RFC 1035 section 4.1.4). `REFERENCE` holds the two high bits that mark
+/// a value as a pointer.
 const MAX_POINTER_OFFSET: usize = 0x3fff;
 const REFERENCE: u16 = 0xc000;
 
@@ -28,7 +28,8 @@ const TEXT_BYTES: usize = 255;
 /// The SOA timers in seconds: refresh, retry, expire and the TTL for negative caching.
 const ZONE_TIMES: [u32; 4] = [3600, 600, 86_400, 0];
 
-/// A section of a DNS message. The discriminant is the index of the section's record count in the header.
+/// A section of a DNS message. The header has four record counts, and the discriminant selects the count for this
+/// section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Section {
     Answer = 1,

@@ -43,8 +43,8 @@ use crate::tls::{self, PeerIdentity};
 /// change.
 const BACKLOG: i32 = 4096;
 
-/// The trial period of a connection in a reserved slot. Within this time, the connection must show that it comes from a
-/// server.
+/// The time limit for a connection to identify its peer as a server. The limit applies only to connections that occupy
+/// one of the slots reserved for servers.
 const TRIAL: Duration = Duration::from_secs(3);
 
 /// A handle to a running listener, which owns the accept task and the tasks that read from connections.
@@ -85,7 +85,7 @@ pub(crate) struct Limits {
     pub(crate) per_address: AddressLimit,
     /// The listener's share of the file descriptors. The total limit `all` is derived from this share.
     pub(crate) share: Share,
-    /// The slots of the server port, or `None` for a gossip port.
+    /// The server port's connection slots, or `None` if this listener is a gossip port.
     pub(crate) server_port: Option<ServerPort>,
 }
 
@@ -192,8 +192,8 @@ impl Connection {
         self.is_on_trial.load(Ordering::Relaxed)
     }
 
-    /// Waits for `TRIAL`, and completes if the connection has not shown by then that it comes from a server. Never
-    /// completes for a connection that is not on trial.
+    /// Completes if the connection is still on trial after `TRIAL`, and otherwise never completes. A connection in a
+    /// reserved slot is on trial until its peer is identified as a server.
     async fn failed_trial(&self) {
         if self.is_on_trial() {
             sleep(TRIAL).await;

@@ -60,10 +60,11 @@ pub(crate) struct Peers {
     limit: usize,
     /// The destinations in `lanes` that carry only long replies.
     long_lanes: Vec<Destination>,
-    /// The permits that enforce the limit on lanes. Each lane within the limit holds one permit.
+    /// The permits that limit the number of lanes (per-peer queues). Each lane holds one permit, unless it has borrowed
+    /// a connection slot from the server port.
     slots: Arc<Semaphore>,
-    /// The state shared with the server port. Replies are sent on the port's inbound connections (return paths) where
-    /// possible. Lanes that exceed the limit borrow the port's connection slots.
+    /// The state shared with the server port. It lets the pool send replies on the port's inbound connections (return
+    /// paths). Once the pool has reached `limit`, it can also borrow the port's connection slots.
     server_port: Option<ServerPort>,
     /// The time of the last scan for closed lanes.
     pruned: Instant,
@@ -145,8 +146,8 @@ impl Peers {
         self.send_with_proof(address, Proof::ServerOf(datacenter.to_owned()), envelope);
     }
 
-    /// Queues a message. If the message is only for servers, the peer must prove the identity `of_servers`. This proof
-    /// is required only if server certificates are verified.
+    /// Queues a message. `of_servers` is the identity that the peer must prove before it receives a server-only
+    /// message. The argument is ignored unless `verify_server_hostname` is enabled.
     fn send_with_proof(&mut self, address: SocketAddr, of_servers: Proof, envelope: Envelope) {
         let must_be_server =
             self.protection.tls.as_ref().is_some_and(PeerTls::verifies_servers) && is_for_servers(&envelope.body);
@@ -171,8 +172,8 @@ impl Peers {
         }
     }
 
-    /// Returns the destination of the peer's second connection, which carries long replies. Returns `shared` if too few
-    /// connections are available.
+    /// Chooses the connection for a long reply. Such replies normally use a second connection to the peer. If too few
+    /// connections are available, falls back to `shared`, which is the peer's regular connection.
     fn destination_for_long(&mut self, shared: Destination) -> Destination {
         let own = Destination { is_for_long: true, ..shared.clone() };
         self.long_lanes.retain(|to| self.lanes.get(to).is_some_and(|lane| !lane.queue.is_closed()));
@@ -248,8 +249,8 @@ impl Peers {
         Some(queue)
     }
 
-    /// Acquires a permit to open a lane for a message. The last quarter of the permits is reserved for lanes to
-    /// servers.
+    /// Acquires a permit to open a lane (a queue and a connection) to the message's recipient. The last quarter of the
+    /// permits is reserved for recipients that are servers.
     fn take_slot(&self, envelope: &Envelope) -> Option<OwnedSemaphorePermit> {
         let port = self.server_port.as_ref();
         let is_allowed = self.slots.available_permits() > self.limit / 4
@@ -312,8 +313,8 @@ struct Link {
     events: Option<Sender<Event>>,
 }
 
-/// Runs a lane: connects whenever there are frames to send, with exponential backoff after failures. Returns once the
-/// lane has been idle for `IDLE`.
+/// Maintains the connection to one peer. Connects whenever there are frames to send, with exponential backoff after
+/// failures. Returns once there has been nothing to send for `IDLE`.
 async fn keep_connected(link: &Link) {
     let Link { to, queue, events, .. } = link;
     let address = to.address;
@@ -436,9 +437,10 @@ async fn send_with_keys(link: &Link, stream: WatchedStream, keys: &[Key]) -> Res
     Err(Failure::Refused(refusal.unwrap_or_default()))
 }
 
-/// Sends queued frames and receives replies until the connection breaks, the peer closes it, or it has been idle for
-/// too long. If the peer refuses a message, it sends an alert, and `refusal` provides the error text. Sending stops as
-/// soon as `is_current` returns false.
+/// Sends queued frames and receives replies until the connection breaks, is closed by the peer, or has been idle for
+/// too long. Sending also stops as soon as `is_current` returns false.
+///
+/// A peer refuses a message by sending an alert. `refusal` builds the error text for that case.
 async fn exchange(
     link: &Link,
     stream: impl AsyncRead + AsyncWrite + Unpin,

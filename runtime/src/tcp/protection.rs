@@ -37,8 +37,8 @@ impl Sender {
 }
 
 impl Protection {
-    /// Returns whether messages may be sent to `peer` over its inbound connection. The peer must be authenticated at
-    /// least as strongly as on an outbound connection.
+    /// Returns whether this agent may send messages on a connection that `peer` opened. The peer must meet the same
+    /// authentication requirements as if this agent had opened the connection.
     pub(super) fn may_send_to(&self, peer: &Sender) -> bool {
         let required = if self.tls.as_ref().is_some_and(PeerTls::encrypts) {
             PeerIdentity::Agent

@@ -35,8 +35,8 @@ const LONG_FRAME_BYTES: usize = 4 << 20;
 /// Size of the read buffer.
 const READ_BYTES: usize = 64 << 10;
 
-/// The initial size of the read buffer. The buffer grows once a read fills it, but most client agents never send that
-/// much at a time.
+/// The initial size of the read buffer. It is small because most client agents send little data at a time. The buffer
+/// grows when a read fills it.
 const FIRST_READ_BYTES: usize = 2 << 10;
 
 /// The memory budget for the frames of a group of connections. Clones share the budget.

@@ -29,7 +29,8 @@ use super::queue::Queue;
 #[derive(Clone, Default)]
 pub(super) struct ReturnPaths(Arc<Mutex<HashMap<SocketAddr, Vec<Claimant>>>>);
 
-/// A connection that has carried a request.
+/// An inbound connection that claims a reply address. A connection makes this claim by carrying a request with that
+/// address.
 pub(super) struct Claimant {
     /// The frames to send on the connection. The queue also identifies the connection.
     pub(super) queue: Arc<Queue>,

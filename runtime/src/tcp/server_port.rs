@@ -17,7 +17,8 @@ use super::return_paths::ReturnPaths;
 /// The maximum number of reserved slots. A sixteenth of all slots is reserved, up to this maximum.
 const MAX_RESERVED: usize = 64;
 
-/// The state of the server port. Clones share the state. On a client agent, only outbound connections use it.
+/// The server port's connection slots and return paths. Clones share this state. A client agent has no server port, and
+/// uses the state only for its outbound connections.
 #[derive(Clone)]
 pub(crate) struct ServerPort {
     ordinary: Arc<Semaphore>,

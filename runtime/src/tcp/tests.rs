@@ -45,9 +45,8 @@ fn envelope(body: Body) -> Envelope {
     }
 }
 
-/// Sends two messages, and returns those that arrive. Only servers may send the first message, and any agent may send
-/// the second. The second message is sent repeatedly, because a refusal closes the connection and later messages are
-/// then lost.
+/// Sends a server-only message and then an unrestricted message, and returns those that arrive. The second message is
+/// resent until it arrives, because the receiver closes the connection if it refuses the first.
 async fn received(from: &PeerTls, to: &PeerTls) -> Vec<Body> {
     let protection = |tls: &PeerTls| Protection::unkeyed(Some(tls.clone()));
     let (listening, address, inbox) = listen(&protection(to));

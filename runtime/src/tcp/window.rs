@@ -46,8 +46,8 @@ fn is_window_closed([_, _, retransmissions, probes, backoff]: Counters) -> bool 
     backoff > 0 && retransmissions == 0 && probes <= 1
 }
 
-/// A TCP stream that adjusts its timeout to the state of the peer's receive window. The window is checked only while a
-/// single task is polling the stream for a read or a write.
+/// A TCP stream that extends its timeout while the peer's receive window is closed. The stream checks the window only
+/// when it is polled for a read or a write. A single task must do all the polling.
 pub(super) struct WatchedStream {
     stream: TcpStream,
     check_timer: Interval,

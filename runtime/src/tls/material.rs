@@ -27,8 +27,8 @@ pub struct Material {
     pub(super) identity: Option<Arc<CertifiedKey>>,
     /// The certificate from `auto_encrypt`, which is used if `identity` is `None`.
     pub(super) issued: Option<Arc<Issued>>,
-    /// The server name that is trusted to endorse `auto_encrypt` certificates. Such a client certificate is accepted
-    /// only if a server with this name has endorsed it.
+    /// The name in the certificates of trusted servers. A client's `auto_encrypt` certificate is accepted only if a
+    /// server with this name has endorsed it.
     pub(super) endorser: Option<ServerName<'static>>,
     min_version: MinVersion,
     suites: CipherSuites,
@@ -258,7 +258,8 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// Returns the certificates that the system trusts, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR`.
+/// Returns the system's trusted root certificates. `SSL_CERT_FILE` and `SSL_CERT_DIR` override the system's store if
+/// they are set.
 fn system_roots() -> RootCertStore {
     let found = rustls_native_certs::load_native_certs();
     for error in found.errors {

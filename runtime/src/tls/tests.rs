@@ -258,9 +258,11 @@ async fn ca_and_version_1_certificates_are_rejected_with_their_subject() {
     assert!(Material::load(&files).unwrap_err().to_string().contains(why));
 }
 
-/// Returns the TLS configuration of a client agent that uses `auto_encrypt`. Its certificate comes from `issuer` and is
-/// valid for one hour. `age` is the time since the certificate was issued. The certificate contains the server name, as
-/// if the issuer had failed to validate the requested names.
+/// Returns the TLS configuration of a client agent that uses `auto_encrypt`. The agent's certificate was issued `age`
+/// ago by the server `issuer`, and has a lifetime of one hour.
+///
+/// The certificate deliberately contains the name that is reserved for servers. This simulates an issuer that fails to
+/// validate the requested names.
 fn certified_by(issuer: &Files, age: std::time::Duration) -> PeerTls {
     let mut names = lictor_core::auto_encrypt::Names::default();
     names.dns.push(SERVER.to_owned());

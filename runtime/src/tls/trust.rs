@@ -76,9 +76,10 @@ impl Trust {
         verified.or_else(|error| self.recheck(error, Purpose::Server, (end_entity, intermediates), now))
     }
 
-    /// Rechecks a certificate that rustls rejected with `error`, and accepts the certificate in two cases. Either the
-    /// certificate is valid once `anyExtendedKeyUsage` is allowed, or the certificate is itself a trusted root. An
-    /// example of the second case is a self-signed certificate from `openssl req -x509`.
+    /// Rechecks a certificate that rustls rejected with `error`. Accepts the certificate in either of these cases:
+    ///
+    /// - It becomes valid when `anyExtendedKeyUsage` is allowed.
+    /// - It is itself a trusted root, such as a self-signed certificate from `openssl req -x509`.
     pub(super) fn recheck(
         &self,
         error: rustls::Error,

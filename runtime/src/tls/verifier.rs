@@ -111,8 +111,8 @@ impl ServerCertVerifier for ByName {
 #[derive(Debug)]
 pub(super) struct AnyName {
     pub(super) trust: Trust,
-    /// The name of the servers that may endorse `auto_encrypt` certificates. Such a certificate is accepted only with
-    /// their endorsement.
+    /// The name in the certificates of trusted servers. An `auto_encrypt` certificate is accepted only if a server with
+    /// this name has endorsed it.
     pub(super) endorser: ServerName<'static>,
 }
 

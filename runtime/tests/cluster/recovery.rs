@@ -185,8 +185,8 @@ async fn servers_rejoin_after_changing_their_address() {
     }
 }
 
-/// Waits until server `n` reports the current addresses of all servers. The report may come from that server's state or
-/// from the leader's state.
+/// Waits until server `n` reports the current addresses of all raft members, including the leader. The server may
+/// answer from its own state or forward the request to the leader.
 async fn wait_for_addresses(cluster: &Cluster, n: usize) {
     let handle = cluster.handle(n);
     let expected: BTreeSet<_> = (0..3).map(|n| (id(n), cluster.address(n))).collect();

@@ -65,7 +65,8 @@ fn members_are_the_servers(world: &World) -> CheckOutcome {
     Ok(())
 }
 
-/// The last indexes that each query returned. The store's index at that time is also recorded.
+/// The most recent indexes of each query, together with the store's index when the query ran. They are used to detect
+/// an index that decreases.
 #[derive(Debug, Default)]
 pub(crate) struct Indexes {
     seen: Vec<(Request, Seen)>,

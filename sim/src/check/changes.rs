@@ -29,7 +29,8 @@ pub(crate) struct Selectors {
     pub(crate) services: Vec<String>,
 }
 
-/// The read permissions of a token. The token may read one prefix of each resource type, except for one denied key.
+/// The read permissions of a token. The token may read the keys, services and nodes that have the given prefixes,
+/// except for `denied_key`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Permissions {
     keys: &'static str,
@@ -133,9 +134,9 @@ struct Version {
     store: Store,
     is_restored: bool,
     has_reaped: bool,
-    /// The highest index up to which any command so far has reaped tombstones.
+    /// The index up to which tombstones have been reaped in this version.
     reaped: Index,
-    /// Whether a server's journal always holds the command's changes in full.
+    /// Whether the command's changes are guaranteed to be recorded in full in a server's change journal.
     is_journaled: bool,
 }
 
@@ -265,8 +266,8 @@ impl Judge {
         Ok(())
     }
 
-    /// Returns whether the server had a valid reason other than a fault to reset the reader's stream. `versions[0]` is
-    /// the store version that the reader had before the reset.
+    /// Returns whether a restore, reaped tombstones or a permission change justifies resetting the reader's stream.
+    /// Faults are not considered here. `versions[0]` is the store version that the reader had before the reset.
     fn has_cause_for_reset(&self, world: &World, versions: &[Version]) -> bool {
         let permissions = self.permissions(&versions[0].store);
         // A tombstone that lives for less than a round trip can be reaped between two calls of a connected reader.

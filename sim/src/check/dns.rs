@@ -26,8 +26,8 @@ use crate::{require, violation};
 /// Number of steps between two DNS queries.
 const INTERVAL: u64 = 120;
 
-/// The interval between alias tests, counted in queries. If a plan registers only servers, the queries between alias
-/// tests are skipped.
+/// The interval between alias lookups, as a multiple of `INTERVAL`. If the plan has no workloads, only servers are
+/// registered, and ordinary DNS queries also use this longer interval.
 const RARELY: u64 = 7;
 
 /// The configured TTLs in seconds, by service name pattern. Each of the first few services gets a different TTL.

@@ -10,8 +10,8 @@ use crate::require;
 /// Events that an agent received.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReceivedEvents {
-    /// Two numbers for each event. The first is the agent's process generation when the event arrived. The second
-    /// identifies the last list response that contained the event.
+    /// A map from each event ID to `(generation, list)`. `generation` is the agent's start count when the event
+    /// arrived. `list` is the number of the last list response that contained the event.
     events: BTreeMap<u128, (u64, u64)>,
     lists: u64,
     /// Number of events received, by name.

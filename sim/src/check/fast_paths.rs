@@ -22,8 +22,8 @@ use crate::kernel::{Answer, OpenCall, World};
 use crate::plan::Plan;
 use crate::require;
 
-/// The maximum number of consecutive one-entry backtracking steps. A leader backtracks to find the last entry that
-/// matches a follower's log. If it uses the follower's hints, it needs only one step for each term that differs.
+/// How many times in a row a leader may backtrack by a single entry. A leader backtracks to find the last entry that
+/// matches a follower's log. With the follower's hints, it should need only one step per conflicting term.
 const MAX_SINGLE_STEPS: u32 = 20;
 
 /// The deadline for a leadership transfer, in election timeouts. It applies when the leader cannot write but another

@@ -21,8 +21,8 @@ use crate::require;
 pub(crate) struct Leases {
     /// The latest term in which each host was the leader.
     led: BTreeMap<usize, Term>,
-    /// The pending leadership transfers that target a specific server. Each maps to the latest term when the transfer
-    /// started.
+    /// The pending leadership transfers that target a specific server. Maps each call to the cluster's highest term at
+    /// the start of the call.
     transfers: BTreeMap<CallId, Term>,
 }
 

@@ -72,8 +72,8 @@ struct Step {
     start: Instant,
     /// The time of the response, or [`Instant::NEVER`] if the outcome is unknown.
     end: Instant,
-    /// Whether this write is vague, meaning that the search knows only its time span. Such a write either takes effect
-    /// within that span or not at all, and its value is never read.
+    /// Whether the search ignores this write's value and outcome. Such a *vague* write may take effect at any time
+    /// between `start` and `end`, or not at all. Its value is treated as never read.
     is_vague: bool,
 }
 
@@ -219,7 +219,7 @@ enum Stuck {
 struct Search<'a> {
     observed: &'a BTreeMap<OpId, (Index, Index)>,
     steps: &'a [Step],
-    /// Index of the open step in each slot.
+    /// The operations in progress. Each occupied slot holds an index into `steps`.
     slots: Vec<Option<usize>>,
     configurations: Vec<Configuration>,
     /// Whether any unobserved put has started. Such a put has an unknown outcome, and its value is never read.

@@ -71,7 +71,7 @@ pub(crate) enum Binding {
 #[derive(Debug)]
 pub(crate) struct Rule {
     pub(crate) binding: Binding,
-    /// The ID, which is nil until the creation is acknowledged.
+    /// The binding rule's ID. It is nil until the rule's creation is acknowledged.
     pub(crate) id: Uuid,
     pub(crate) existence: Existence,
 }
@@ -255,8 +255,8 @@ impl Model {
         Ok(())
     }
 
-    /// Checks that the denial of a login was justified. A denial is justified if the auth method or a matching binding
-    /// rule may have been missing.
+    /// Checks that a login was not wrongly denied. A denial is wrong if the auth method and a matching binding rule
+    /// certainly existed throughout the attempt.
     pub(crate) fn check_denial(&self, number: usize, reason: &str) -> CheckOutcome {
         let attempt = &self.attempts[number];
         let method = &self.methods[attempt.method];

@@ -122,8 +122,8 @@ impl Checker for Propagation {
         Ok(())
     }
 
-    /// Records a membership change that an agent has observed. Every other agent is then expected to learn of the
-    /// change, provided that the two agents see each other as alive.
+    /// Records a membership change that the agent on `host` has observed, and expects that agent's peers to learn of
+    /// the change. A peer counts only if it and the observing agent see each other as alive.
     fn handle_notice(&mut self, world: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
         if !self.has_calm_pool {
             return Ok(());

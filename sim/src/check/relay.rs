@@ -1,6 +1,6 @@
 //! Checks that agents relay the gossip that they receive.
 //!
-//! This checker inspects each agent's broadcast queue. The [propagation time](super::news) would reveal missing relays
+//! This checker inspects each agent's broadcast queue. The [propagation time](super::propagation) would reveal missing relays
 //! only in large pools. In a small pool, the original sender reaches almost every agent directly, and each agent soon
 //! detects a failure by itself.
 
@@ -15,12 +15,12 @@ use crate::kernel::World;
 use crate::plan::Plan;
 use crate::require;
 
-/// The minimum number of times that a broadcast is transmitted. If an agent sends this many packets in one step, the
-/// broadcast may already be complete.
+/// The minimum number of times that an agent transmits each broadcast. If an agent sends this many packets in one step,
+/// a new broadcast may leave the queue before the checker sees it.
 const TRANSMISSIONS: u64 = 4;
 
-/// The deadline for an agent to report a user event that it has received. It applies when there are no faults. The
-/// agent must first persist the event's Lamport time.
+/// The time limit between receiving a user event and reporting it, when there are no faults. The report is not
+/// immediate, because the agent must first persist the event's Lamport time.
 const REPORTED_WITHIN: Duration = Duration::from_secs(2);
 
 /// A checker for gossip relaying. Every agent that has live peers must relay the gossip that it receives.

@@ -22,8 +22,8 @@ struct Histories(BTreeMap<String, History>);
 struct History {
     /// The empty store, followed by the store after each committed command.
     versions: Vec<Arc<Store>>,
-    /// The progress of the slowest running server. A time and an index are added whenever the lowest published index
-    /// changes.
+    /// The progress of the slowest running server, as pairs of time and index. The index is the lowest at which any
+    /// server answers reads. A pair is appended whenever that index changes.
     slowest: Vec<(Instant, Index)>,
     /// The time and index of each acknowledged write. A linearizable read that starts after that time must reflect the
     /// write's index.

@@ -30,7 +30,8 @@ const COMPARED_EVERY: Duration = Duration::from_secs(2);
 /// A checker that compares stores with the model and verifies the durability of the data on disk.
 #[derive(Debug, Default)]
 pub(crate) struct Stores {
-    /// Number of snapshot installs at the last step. `compactions` is the corresponding number of log compactions.
+    /// The total number of installed snapshots, as of the previous step. `compactions` counts log compactions in the
+    /// same way.
     installs: u64,
     compactions: u64,
     /// The index and time of the last comparison that found all stores equal.

@@ -12,8 +12,7 @@ use super::Cluster;
 use crate::kernel::World;
 use crate::kernel::effect::Effect;
 
-/// The retention time of a write with an unknown outcome. During this time, the write counts as a possible cause of
-/// changes.
+/// How long a write with an unknown outcome is still considered a possible cause of key changes.
 const UNKNOWN_OUTCOME_TIME: Duration = Duration::from_secs(180);
 
 /// A committed change of a key.

@@ -67,9 +67,11 @@ impl Checker for Renewals {
 }
 
 impl Cluster {
-    /// Wraps a call for the simulation kernel, and decides how the call is checked. There are three kinds of calls.
-    /// Key-value operations are recorded in the history. Other calls are either ordinary, or have a response that the
-    /// model cannot predict.
+    /// Wraps a call for the simulation kernel, and decides how the call is checked. There are three kinds of calls:
+    ///
+    /// - key-value operations, which are recorded in the history;
+    /// - other calls with a response that the model can predict;
+    /// - calls with a response that the model cannot predict.
     pub(super) fn classify(&mut self, host: usize, call: Call) -> Ask {
         if self.follower.is_some() {
             return Ask::directed(call, false, false);
@@ -134,8 +136,8 @@ fn is_written_by_agents(key: &[u8]) -> bool {
     key.starts_with(DEFAULT_PREFIX.as_bytes())
 }
 
-/// Checks that no put was applied twice. For each value, the log may contain at most as many puts as clients sent.
-/// Rejected puts are not counted.
+/// Checks that no put was applied twice. A value must not appear in the log more often than clients sent it. Rejected
+/// puts do not count as sent.
 fn check_put_counts(world: &World) -> CheckOutcome {
     let mut left: BTreeMap<(&Bytes, &Bytes), usize> = BTreeMap::new();
     for op in &world.record.history {

@@ -75,7 +75,8 @@ pub struct Cluster {
     world: World,
     rng: Rng,
     network: faults::NetworkFaults,
-    /// Whether the datacenter's operation history is incomplete, because calls outside the history have written keys.
+    /// Whether unrecorded calls, such as transactions, may have written keys. If so, the operation history is
+    /// incomplete and is not checked.
     has_other_writers: bool,
     /// The host groups (gossip pools) in which a snapshot restore has started.
     restored: Vec<usize>,

@@ -52,10 +52,10 @@ pub(crate) fn hosts_in(text: &str) -> Vec<usize> {
     hosts
 }
 
-/// Replaces each server name in a text with a name based on the server's host. `host_of` maps servers to hosts.
+/// Renames the servers in a text after the hosts that they run on. `host_of` maps servers to hosts.
 ///
-/// The engine treats a machine with a new disk as a new server with the next free number. This function shows the
-/// second server on host `n4` as `n4'`.
+/// A host with a replaced disk becomes a new server and gets the next free server number, so the two numberings can
+/// differ. The second server to run on host `n4` is shown as `n4'`.
 pub(crate) fn rename_servers(text: &str, host_of: &[usize]) -> String {
     let (mut renamed, mut done) = (String::with_capacity(text.len()), 0);
     for (place, server) in names(text) {

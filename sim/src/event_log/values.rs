@@ -10,8 +10,8 @@ use serde_json::{Map, Value, json};
 
 use super::text::{VALUE_BYTES, size};
 
-/// The upper bound for an operation ID. Written values can start with such an ID. Eight bytes of text always decode to
-/// a larger number, so text is never mistaken for an ID.
+/// The threshold that distinguishes an operation ID from text in a stored value. The value's first eight bytes are
+/// decoded as a number. IDs are below this threshold, and text is always above it.
 const WRITER_LIMIT: usize = 1 << 56;
 
 /// Maximum number of characters shown for a text value.

@@ -49,8 +49,8 @@ impl Clock {
         1.0 + f64::from(self.drift_ppm) / 1e6
     }
 
-    /// Returns a message that says that the clock exceeds a drift limit. `what` ends the message, and says where the
-    /// limit comes from.
+    /// Describes how this clock exceeds a drift limit. `what` completes the phrase "the N % drift that …", for example
+    /// with "leases tolerate".
     fn exceeds(self, limit_percent: u32, what: &str) -> String {
         let (host, speed) = (self.host, percent(1e6 + f64::from(self.drift_ppm)));
         format!("the clock of {host} runs at {speed} of normal speed, beyond the {limit_percent} % drift that {what}")
@@ -100,8 +100,8 @@ pub(super) fn find(plan: &Plan, recording: &Recording, violation: &Violation, mo
     }
 }
 
-/// Returns the recent clock rates of all hosts in the datacenter. The result covers the period of length `window` that
-/// ends at `moment`.
+/// Returns every clock rate that was in effect in the datacenter during the `window` before `moment`. A host appears
+/// more than once if its rate changed.
 fn clocks(plan: &Plan, recording: &Recording, moment: Instant, window: Duration) -> Vec<Clock> {
     let datacenter = plan.datacenter.as_ref().map(|place| place.number);
     let mut current: BTreeMap<usize, i32> = plan.hosts.iter().map(|host| host.drift_ppm).enumerate().collect();
@@ -163,8 +163,8 @@ mod tests {
     use super::*;
     use crate::violation::Subject;
 
-    /// Returns the cause of a violation of `rule` that involves the hosts n1 and n2. The plan's clocks have the given
-    /// `drifts` from the start.
+    /// Builds a violation of `rule` on the hosts n1 and n2, and returns its diagnosed cause. `drifts` holds each host's
+    /// clock drift, in parts per million.
     fn cause(rule: &str, drifts: [i32; 3]) -> Option<String> {
         let mut plan: Plan = "{}".parse().unwrap();
         plan.hosts.iter_mut().zip(drifts).for_each(|(host, drift)| host.drift_ppm = drift);

@@ -31,7 +31,8 @@ const TERM_COLOURS: u64 = 5;
 /// Minimum width of the initial view, in microseconds.
 const MIN_VIEW_WIDTH: u64 = 4_000;
 
-/// How far the initial view may reach back from a violation to include a fault or an election, in microseconds.
+/// The period before a violation in which a fault or an election counts as recent, in microseconds. The initial view is
+/// widened to include the latest of each. The period is longer if the violation has old evidence or none.
 const LOOKBACK: u64 = 3_000_000;
 
 /// A category of events that the page shows or hides together.
@@ -107,9 +108,9 @@ pub(super) struct Lane {
     pub(super) name: String,
     /// Whether this is a lock's lane. The page shows or hides all locks together.
     is_lock: bool,
-    /// The lane's height above its line.
+    /// The space above the lane's horizontal line, in pixels.
     pub(super) above: i32,
-    /// The lane's height below its line.
+    /// The space below the lane's horizontal line, in pixels.
     pub(super) below: i32,
     pub(super) state: [String; 2],
 }
@@ -243,8 +244,8 @@ fn first_view(events: &[Event], story: &Story, moment: u64) -> (u64, u64) {
     (moment.saturating_sub(width + width / 8), moment + rest + width / 16)
 }
 
-/// Returns whether a lock's key contains the session ID of its holder. Such a lock is never contended. The key of a
-/// semaphore contender is an example.
+/// Returns whether a lock is private to one session, and is therefore never contended. A lock is private if its key
+/// contains the holder's session ID, as a semaphore contender's key does.
 fn is_private(event: &Event) -> bool {
     let session = event.text.rsplit_once("session ").and_then(|(_, rest)| rest.split(' ').next());
     event.lock().zip(session).is_some_and(|((key, _), session)| key.contains(session))
@@ -471,7 +472,8 @@ impl<'a> Layout<'a> {
         &mut self.bars.get_mut(&place).expect("the bar should already be laid out")[shape]
     }
 
-    /// Returns an event's group, or `None` if the event is omitted because another event covers it.
+    /// Returns the display group of the event at index `place`. Returns `None` for the start of a call, if the call's
+    /// answer already represents it.
     fn group(&self, place: usize) -> Option<Group> {
         Some(match self.events[place].kind {
             Kind::Call { .. } if !self.unanswered.contains(&place) && !self.story.events.contains(&place) => {

@@ -23,8 +23,8 @@ pub(super) const WIDTH: usize = 200;
 /// violation.
 const MAX_MARKED: usize = 20;
 
-/// The maximum number of objects whose calls the story shows. An object is a session, token or key that the violation
-/// names.
+/// The maximum number of sessions, tokens and keys to trace in the failure summary. The violation names these objects,
+/// and the summary shows the calls that mention them.
 const MAX_NAMED: usize = 3;
 
 /// Maximum number of extra lines to show from a violation's report. The latest lines are kept.

@@ -13,7 +13,8 @@ pub use crate::kernel::fault::LogPart;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_fault};
 
-/// The maximum duration of a mild full-disk fault, in milliseconds. Another server is the leader during such a fault.
+/// The maximum duration of a mild full-disk fault, in milliseconds. Another server takes over as the leader while the
+/// disk is full.
 const LONGEST_MILD_MS: u64 = 8_000;
 
 fault! {

@@ -22,8 +22,8 @@ pub(crate) struct Frame {
     pub(crate) operated: bool,
     /// Whether the agents manage the cluster's membership themselves.
     pub(crate) pooled: bool,
-    /// The maximum duration of a pause or partition. Set only if these faults are allowed to last much longer than an
-    /// election.
+    /// The maximum duration of a long pause or partition, in milliseconds. If this is `None`, all durations are derived
+    /// from the election timeout.
     pub(crate) long_ms: Option<u64>,
 }
 
@@ -66,8 +66,8 @@ pub(crate) fn draw(rng: &mut Rng, frame: Frame) -> Vec<ScheduledFault> {
     faults
 }
 
-/// Randomly adds `Stranger` faults to a schedule. These faults are harmless to an encrypted cluster. Even so, empty and
-/// mild schedules do not get them, because the checkers expect fast reactions under those schedules.
+/// Randomly adds `Stranger` faults, which send forged gossip and invalid messages. An encrypted cluster tolerates these
+/// faults. Empty and mild schedules are left unchanged, because the checkers apply stricter time limits to them.
 pub(crate) fn add_unknown_peers(rng: &mut Rng, frame: Frame, faults: &mut Vec<ScheduledFault>) {
     if Severity::of(faults) < Severity::Full || !rng.one_in(3) {
         return;
@@ -97,8 +97,8 @@ pub(crate) fn add_recovery(rng: &mut Rng, frame: Frame, faults: &mut Vec<Schedul
     }
 }
 
-/// Randomly adds a fault that replaces all servers, if the schedule is long. Most other faults are then removed,
-/// because the operator waits for a healthy cluster.
+/// Randomly adds a fault that replaces all servers. Applies only to schedules that allow long faults. Also removes most
+/// other faults, because the operator replaces a server only while the cluster is healthy.
 pub(crate) fn add_replacement(rng: &mut Rng, frame: Frame, faults: &mut Vec<ScheduledFault>) {
     if frame.long_ms.is_some() && Severity::of(faults) == Severity::Full && rng.one_in(2) {
         faults.retain(|_| rng.one_in(8));

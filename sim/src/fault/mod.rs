@@ -292,7 +292,7 @@ impl Kind {
             || self.is_routine()
     }
 
-    /// Returns whether only the `operations` scenario generates faults of this type.
+    /// Returns whether this fault type is exclusive to the `operations` scenario.
     pub(crate) fn is_routine(&self) -> bool {
         [routine::FullDisks::KIND.key, routine::Bandwidth::KIND.key].contains(&self.key)
     }

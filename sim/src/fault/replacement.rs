@@ -90,8 +90,8 @@ fn prune_clients(world: &mut World) -> usize {
     count
 }
 
-/// Returns whether the servers see each other as alive, and see no other live member. If a server saw another live
-/// member, it could gossip about that member to a new server.
+/// Returns whether each server lists exactly the servers as live gossip members. A client agent that is still listed as
+/// live could become known to a new server through gossip.
 fn sees_servers_alone(world: &World) -> bool {
     world.servers().filter_map(|(host, _)| world.agent(host)).all(|agent| {
         let pool = agent.gossip();

@@ -30,8 +30,8 @@ pub(super) struct Observer {
     owners: BTreeMap<SessionId, usize>,
     /// The session that holds each locked key. Only the guests' sessions are included.
     held: BTreeMap<Bytes, SessionId>,
-    /// Maps each semaphore contender's key to the semaphore's prefix, which is stored in quotes. A contender holds the
-    /// lock on its key even while it waits for the semaphore.
+    /// A map from each semaphore contender's key to the semaphore's prefix, quoted for display. These keys need special
+    /// handling, because a contender locks its own key even while it is only waiting for the semaphore.
     semaphores: BTreeMap<Bytes, String>,
     /// The change history of each key that has an invariant.
     histories: BTreeMap<Bytes, Vec<Change>>,

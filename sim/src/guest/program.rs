@@ -172,8 +172,8 @@ pub(super) trait Runtime: fmt::Debug + Send {
 /// The result of [`Runtime::run`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Progress {
-    /// The time at which the guests posted their messages, according to their clock. This is never earlier than the
-    /// kernel's time.
+    /// The time that the guests' clock has reached. Their new messages count as posted at this time, which is never
+    /// earlier than the kernel's time.
     pub(super) reached: Instant,
     /// Time at which the runtime must run again.
     pub(super) wake_at: Option<Instant>,

@@ -55,11 +55,11 @@ pub(crate) enum RuntimeKind {
 }
 
 impl RuntimeKind {
-    /// Returns the maximum delivery time of a response, from the mailbox to the guest's code.
+    /// Returns the maximum time that a response takes from the mailbox to the guest's code.
     ///
-    /// If a response triggers a pause, the pause must be delayed by this time. Otherwise the guest would see an expired
-    /// timeout when it resumes, instead of the outdated response. Any requests that the guest sends during the delay
-    /// are held back until it resumes.
+    /// A pause that is triggered by a response starts only after this time, so that the guest receives the response
+    /// first. Otherwise the resumed guest would see a timeout, and would never act on the outdated response. Requests
+    /// that the guest sends before the pause starts are held back until it resumes.
     const fn delivery_time(self) -> Duration {
         match self {
             Self::Executor => Duration::ZERO,
@@ -82,7 +82,7 @@ enum Step {
     Fault(GuestFault),
     /// The pause of this guest takes effect.
     Suspend(usize),
-    /// This guest's pause, network cut or downtime may have ended.
+    /// Check whether this guest's pause, network cut or downtime has ended.
     Recover(usize),
     /// An invariant was violated.
     Fail(String),
@@ -219,8 +219,8 @@ impl Supervisor {
         self.observer.story.add(world, world.now(), guest, topic, text);
     }
 
-    /// Adds any log lines that are still in transit to the failure summary. All other messages are discarded, so the
-    /// run must end afterwards.
+    /// Adds the guests' undelivered log lines to the failure summary. Call this only when the run is about to end,
+    /// because it discards all other pending messages.
     fn flush_logs(&mut self, world: &mut World) {
         let scheduled = std::mem::take(&mut self.steps).into_values();
         for step in scheduled.chain(self.mailbox.take().into_iter().map(Step::Message)) {

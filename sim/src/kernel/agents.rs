@@ -38,8 +38,9 @@ impl World {
         self.schedule_run(host);
     }
 
-    /// Returns whether a woken query may still be waiting in an agent's queue of expensive reads. This can happen if
-    /// the plan sends short reads through that queue too. The wake-up checkers wait until the queue is empty.
+    /// Returns whether a woken query may still be waiting in an agent's read queue. The queue normally holds only
+    /// expensive reads, but a plan can lower the threshold with `offload_rows`. The checkers do not report a missed
+    /// wake-up until the queue is empty.
     pub(crate) fn has_queued_reads(&self, host: usize) -> bool {
         let has_task = || self.hosts[host].inbox.iter().any(|input| matches!(input, Input::ReadDone(_)));
         let has_more = || self.agent(host).is_some_and(|agent| agent.poll_timeout() == Some(Instant::ZERO));
@@ -342,8 +343,8 @@ impl World {
         Ok(())
     }
 
-    /// Notifies an agent that its connection to `peer` is closed. The notification arrives after one round trip.
-    /// `unsent` is the call that the closed connection prevented the agent from sending.
+    /// Notifies an agent that its connection to `peer` is closed. The notification arrives after one round trip. If a
+    /// call could not be sent as a result, `unsent` identifies that call.
     pub(super) fn report_disconnection(&mut self, host: usize, peer: usize, unsent: Option<SentCall>) {
         if self.hosts[host].agent.is_some() && self.net.is_open(peer, host) {
             let (generation, to, after) =

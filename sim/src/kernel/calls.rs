@@ -78,7 +78,8 @@ impl Ask {
         Self { is_hostile: true, may_go_remote, ..self }
     }
 
-    /// Returns the call in the form in which it is sent. `config` is the configuration of the receiving agent.
+    /// Returns the call with its token filled in. Unless the caller chose a token, this is the management token from
+    /// the receiving agent's `config`.
     pub(crate) fn call_at(&self, config: &Config) -> Call {
         let token = if self.has_token { &self.call.token } else { &config.acl.master_token };
         Call { token: token.clone(), ..self.call.clone() }
@@ -152,8 +153,10 @@ pub struct OpenCall {
     hangs_up: bool,
     /// The number of the remote datacenter, if the call was routed through one.
     pub(crate) remote: Option<usize>,
-    /// Whether the hostile client sent the call. If so, `client` holds the attempt number. In a directed test, the flag
-    /// instead means that the model cannot predict the response.
+    /// Whether the call comes from the hostile client, which tests access control. If so, `client` holds the call's
+    /// attempt number.
+    ///
+    /// Directed tests reuse this flag to mark calls whose response the model cannot predict.
     pub(crate) is_hostile: bool,
     /// The call that the agent receives, if it differs from `call`.
     served: Option<Box<Call>>,

@@ -11,7 +11,7 @@ use super::World;
 pub(super) struct Disturbances {
     /// The time of the last disturbance.
     last: Instant,
-    /// The number of scheduled changes, each of which ends a fault or an outage.
+    /// The number of scheduled actions that have not run yet. Each action ends a fault or an outage.
     pub(super) pending: usize,
     /// The name and start time of the current fault, if it is the only recent fault. The field is set when a fault
     /// begins in a fault-free cluster, and is cleared when another fault begins.
@@ -42,8 +42,8 @@ impl World {
         self.disturb();
     }
 
-    /// Returns the start time of the named fault, if it is the only active fault. Returns `None` if another fault
-    /// occurred shortly before that time or at any time since.
+    /// Returns the start time of the named fault, if it is the only active fault. Returns `None` if another fault has
+    /// overlapped with it or closely preceded it.
     pub(crate) fn sole_fault(&self, name: &str) -> Option<Instant> {
         let (sole, since) = self.disturbances.sole_fault?;
         (sole == name && self.disturbances.pending > 0).then_some(since)

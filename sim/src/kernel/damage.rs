@@ -85,8 +85,8 @@ impl World {
         Ok(())
     }
 
-    /// Returns whether some agent still has an outdated address or ID for a host. While this is true, the host must not
-    /// move or rejoin with another ID. The other agents would correctly see two conflicting agents.
+    /// Returns whether any agent's member list still has an outdated address or ID for a host. If so, the host must not
+    /// change its address or ID again, because the other agents would see two conflicting members.
     fn has_outdated_entries(&self, host: usize) -> bool {
         let target = &self.hosts[host];
         let (address, id) = (target.gossip_address(), target.config.id.0.to_string());
@@ -217,8 +217,8 @@ impl World {
         Ok(())
     }
 
-    /// Cuts the power of a host whose disk has been faking syncs. The server cannot detect the resulting data loss, so
-    /// an operator replaces the disk. The remaining data must either represent an earlier state or be unreadable.
+    /// Cuts the power of a host whose disk has been faking syncs. Checks that the disk then holds an earlier state or
+    /// is unreadable. The server cannot detect the data loss, so an operator replaces the disk.
     pub(crate) fn expose_lies(&mut self, host: usize, replace: Duration) -> CheckOutcome {
         if !self.hosts[host].disk.is_lying() {
             return Ok(());
@@ -450,7 +450,8 @@ impl World {
         self.record.raft.is_lost(server) || members.address(self.plan.peer(server)) != Some(host.address())
     }
 
-    /// Returns whether `id` belongs to the server that currently occupies its host.
+    /// Returns whether the server with this ID still exists. Returns `false` if the server has been replaced on its
+    /// host or refuses to start.
     pub(crate) fn is_current(&self, id: PeerId) -> bool {
         let server = server_of(id);
         // An impostor has no host.

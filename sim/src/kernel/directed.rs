@@ -71,7 +71,7 @@ struct Group {
 #[derive(Debug, Default)]
 pub(crate) struct Directed {
     groups: Vec<Group>,
-    /// Hosts whose disks belong to an agent.
+    /// The hosts on which an agent has run since the disk was last erased.
     used: BTreeSet<usize>,
     /// The host on which each peer was last started.
     peers: BTreeMap<PeerId, usize>,
@@ -186,8 +186,8 @@ impl World {
         self.start_host(host)
     }
 
-    /// Registers a host's disk with the raft checker. A copy of a running agent counts as an additional server, whose
-    /// log must agree with all other logs.
+    /// Registers a host's disk with the raft checker. If the host is a clone of a running agent, it is registered as an
+    /// additional server. Its log must still agree with all other logs.
     fn enroll(&mut self, host: usize, id: PeerId, runs_elsewhere: bool) -> CheckOutcome {
         let (mut server, group) = (server_of(id), self.group);
         let is_original =
@@ -299,7 +299,7 @@ impl World {
         })
     }
 
-    /// Returns whether a test makes a disk operation fail for lack of space.
+    /// Returns whether a disk operation must fail for lack of space, according to the directed test's disk settings.
     pub(super) fn is_out_of_space(&mut self, host: usize, work: DiskWork) -> bool {
         let Some(Directed { disks, full_disks, .. }) = self.directed.as_deref() else { return false };
         disks.full

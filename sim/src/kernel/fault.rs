@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::rng::RngExt as _;
 use super::{CheckOutcome, World};
 
-/// Gossip address of all impostors.
+/// The gossip address in forged messages that impersonate a member.
 pub(crate) const IMPOSTOR: ([u8; 4], u16) = ([192, 0, 2, 7], 8301);
 
 /// A fault that can be injected into a simulated cluster.

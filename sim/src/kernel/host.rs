@@ -38,7 +38,7 @@ pub(crate) struct Host {
     datacenter: usize,
     /// The group of hosts that share this host's raft log. Only a directed test has more than one group.
     pub(crate) group: usize,
-    /// Number of the server on this host, which changes when the disk is wiped.
+    /// The number from which the server's raft ID is derived. The host gets a new number when its disk is wiped.
     pub(crate) server: usize,
     /// The highest protocol version that this server has ever supported, across all builds that it has run.
     pub(crate) has_known: Protocol,
@@ -64,8 +64,7 @@ pub(crate) struct Host {
     pub(crate) is_scheduled: bool,
     /// Earliest scheduled wake-up.
     pub(crate) armed: Instant,
-    /// The time of the agent's last idle step, and the number of idle steps at that instant. An idle step is a step
-    /// without input.
+    /// The time of the agent's last step without input, and how many such steps ran at that same time.
     pub(super) idle_steps: (Instant, u32),
     /// End of the current pause, during which nothing runs on the host.
     pub(crate) paused_until: Instant,
@@ -84,7 +83,8 @@ pub(crate) struct Host {
     pub(super) received_snapshots: BTreeSet<FileName>,
     /// The warnings from the agent's last recovery from disk.
     pub(super) warnings: Vec<String>,
-    /// Set if the agent was asked to leave. Holds the downtime, and whether and how the agent rejoins.
+    /// The plan for an agent that was asked to leave: how long it stays down, and whether and how it rejoins. `None` if
+    /// the agent is not leaving.
     pub(crate) leaving: Option<(Duration, Return)>,
     /// Whether the agent has left the pool and must be stopped.
     pub(crate) has_left: bool,
@@ -144,7 +144,7 @@ impl Traffic {
 #[derive(Clone, Debug)]
 struct LoggedWrite {
     seq: WriteSeq,
-    /// The last write that the server knew was durable at the time of this write.
+    /// The last write that the server knew to be durable when it submitted this write.
     confirmed: WriteSeq,
     file: FileName,
     offset: u64,
@@ -272,8 +272,9 @@ impl Host {
         self.writes.iter().any(|write| write.covers(file, at))
     }
 
-    /// Returns whether the server has evidence that the byte at offset `at` was durable. The evidence is either the
-    /// server's log mark or a later write that survived on the damaged disk.
+    /// Returns whether the server can tell that the byte at offset `at` of `file` was once durable. The server can tell
+    /// if its log mark covers the byte, or if a later write confirms the byte and is still intact on the `damaged`
+    /// disk.
     pub(crate) fn is_known_durable(&self, damaged: &mut Disk, file: &str, at: u64, mark: Option<LogMark>) -> bool {
         let Some(hit) = self.writes.iter().rev().find(|write| write.covers(file, at)) else { return false };
         let is_there = |write: &LoggedWrite, disk: &mut Disk| {
@@ -386,8 +387,8 @@ impl Host {
         self.config.bootstrap = None;
     }
 
-    /// Sets aside the remains of a log that has lost its tail, as the production driver does. The host becomes a new
-    /// server, which must join the cluster.
+    /// Turns the host into a new server after its log has lost its tail. The next start sets the old log aside, as the
+    /// production driver does. The new server must then join the cluster.
     pub(crate) fn rejoin_as_new_server(&mut self, server: usize) {
         self.is_setting_log_aside = true;
         self.recovered = None;

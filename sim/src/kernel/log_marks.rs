@@ -36,8 +36,8 @@ pub(super) struct LogMarks {
     on_disk: Option<LogMark>,
     /// The last durable write.
     durable: WriteSeq,
-    /// The end of the grace period. Time before this point does not count toward the delay of the next mark. A slow or
-    /// full disk extends the grace period, because it delays the previous mark.
+    /// The earliest time at which the timer for the next log mark starts. A slow or full disk postpones this time,
+    /// because the disk delays the previous mark.
     grace_until: Instant,
 }
 
@@ -100,8 +100,8 @@ impl LogMarks {
         }
     }
 
-    /// Returns the first write whose mark is overdue. The agent has been running since `runs_since`. `latest` is the
-    /// time limit for writing a mark.
+    /// Returns the oldest durable write that has waited longer than `latest` for a log mark. Time before `runs_since`
+    /// does not count, because the agent was not running.
     fn overdue(&self, now: Instant, runs_since: Instant, latest: Duration) -> Option<WriteSeq> {
         let since = self.grace_until.max(runs_since);
         let (seq, at) = self.unmarked.front().filter(|_| self.pending.is_empty())?;

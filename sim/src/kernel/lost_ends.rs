@@ -83,8 +83,10 @@ impl World {
         longest.ok_or_else(|| violation!("raft/members-known", [], "the raft configuration has no servers"))
     }
 
-    /// Advances a host's log mark by one write, so that recovery reports a lost log tail. Leaves the mark unchanged if
-    /// the tail is already lost. Returns the last position in the log.
+    /// Simulates the loss of a host's last log write, and returns the last position in the log.
+    ///
+    /// The function moves the log mark one write past the end of the log, so that recovery reports a lost tail. If the
+    /// tail is already lost, the mark is left unchanged.
     fn lose_last_write(&mut self, host: usize) -> Result<Position, String> {
         let disk = &mut self.hosts[host].disk;
         if let Err(Failure::LogLost { last, .. }) = recover(disk) {

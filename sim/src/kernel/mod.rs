@@ -78,7 +78,7 @@ enum Event {
     Wake { host: usize, generation: u64 },
     /// A frame arrives.
     Deliver { from: usize, to: usize, frame: Bytes },
-    /// A parcel arrives from another datacenter.
+    /// A message arrives from another datacenter.
     Parcel(usize, Box<Parcel>),
     /// A gossip packet arrives.
     Packet { from: usize, to: usize, packet: Packet },
@@ -177,14 +177,14 @@ pub struct World {
     running: Option<usize>,
     /// The checkers. Each is taken out of its slot while it runs.
     checkers: Vec<Option<Box<dyn Checker>>>,
-    /// For each checker, the time at which its convergence check last passed. The time is measured from the last write.
+    /// For each checker, how long after the run's final write its convergence check most recently passed.
     content_after: Vec<Duration>,
     /// Faults that are waiting for their trigger.
     pub(crate) aims: Vec<Aim>,
     /// Whether an operator manages the membership instead of the agents.
     pub(crate) is_operated: bool,
-    /// The live voters that an operator may still remove. Each voter maps to the latest time at which its removal can
-    /// take effect.
+    /// The live voters with a pending removal request from the operator. Each value is the latest time at which the
+    /// removal can take effect.
     pub(crate) removing: BTreeMap<usize, Instant>,
     pub(crate) record: Record,
     /// The name of the checker or workload that ended the run by finding a violation.
@@ -198,8 +198,8 @@ pub struct World {
     disturbances: calm::Disturbances,
     /// State of a directed test, if one controls this world.
     pub(crate) directed: Option<Box<directed::Directed>>,
-    /// The active host group. The fields `record`, `checkers` and `host_of` belong to this group. Always 0, except in
-    /// directed tests.
+    /// The group of hosts that `record`, `checkers` and `host_of` currently describe. The hosts of a group share a raft
+    /// log. Always 0, except in directed tests.
     group: usize,
 }
 

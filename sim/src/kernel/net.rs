@@ -9,7 +9,7 @@ use lictor_core::time::{Duration, Instant};
 use super::plan::NetworkPlan;
 use super::rng::RngExt as _;
 
-/// Maximum delay of a large message on a narrow link.
+/// The maximum extra delay that a `Narrow` link adds to a large message.
 const MAX_NARROW_DELAY: Duration = Duration::from_secs(2);
 
 /// Maximum queueing delay for frames to a throttled host. Further frames are dropped.
@@ -24,7 +24,7 @@ pub(crate) struct Net {
     links: Vec<Link>,
     lossy_phases: Vec<LossyNetwork>,
     narrow: Vec<Narrow>,
-    /// The delay of each active duplication fault. Every message arrives a second time after that delay.
+    /// One delay for each active fault that duplicates messages. The copy of a message arrives after that delay.
     duplications: Vec<Duration>,
     /// The hosts with limited inbound bandwidth. Each entry holds the rate in bytes per second, and the time at which
     /// the last queued frame finishes transmitting.
@@ -50,7 +50,7 @@ struct Link {
     blocked: u32,
     /// Additional latency caused by faults.
     extra: Duration,
-    /// The end of the current hold. No message arrives before this time.
+    /// The time until which the link holds back all messages.
     held_until: Instant,
     /// Arrival time of the last in-order message.
     last: Instant,
@@ -138,8 +138,8 @@ impl Net {
         self.throttled.get(&host).map(|(rate, _)| *rate)
     }
 
-    /// Returns whether all messages arrive with normal latency. `is_old` takes the end time of a fault, and returns
-    /// whether the fault's effects have passed.
+    /// Returns whether the network delivers all messages with normal latency. The caller's `is_old` decides whether a
+    /// fault ended long enough ago to be ignored, given the fault's end time.
     pub(crate) fn is_sound(&self, is_old: impl Fn(Instant) -> bool) -> bool {
         let is_clear = |link: &Link| link.blocked == 0 && link.extra.is_zero() && is_old(link.held_until);
         self.plan.loss_ppm + self.plan.damage_ppm == 0

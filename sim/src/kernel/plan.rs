@@ -63,8 +63,7 @@ pub struct Plan {
     pub workloads: BTreeMap<String, Value>,
 }
 
-/// The suffix that enables access control when it is appended to a scenario name. It applies to all of the scenario's
-/// plans.
+/// The suffix of a scenario name that enables access control in all of the scenario's plans.
 pub(crate) const WITH_ACCESS_CONTROL: &str = "+acl";
 
 /// The key of the access control settings in [`Plan::workloads`].
@@ -215,7 +214,7 @@ pub struct SnapshotPlan {
     pub bytes: u64,
     /// The number of entries that stay in the log after a snapshot.
     pub trailing_entries: u64,
-    /// The maximum size of the extra log entries that are retained to let a server catch up, in bytes.
+    /// The maximum number of extra log bytes to retain so that a lagging server can catch up.
     pub kept_bytes: usize,
     /// The size of a snapshot chunk.
     pub piece_bytes: usize,

@@ -18,7 +18,8 @@ use super::plan::Plan;
 use super::shared::Shared;
 use crate::stats::Stats;
 
-/// The first writer ID of the range that is reserved for writes outside the history.
+/// The lowest writer ID for writes that the operation history does not record. A writer ID is the number that makes a
+/// written value unique.
 const FIRST_WRITER: usize = 1 << 48;
 
 /// The ground truth of a run, against which the agents' responses are checked.
@@ -62,8 +63,8 @@ impl Record {
         }
     }
 
-    /// Records the state of a server's agent after a step. If `has_started` is true, the agent has just started
-    /// instead.
+    /// Records and checks the raft state of a server. `has_started` is true if the agent has just started, and false if
+    /// it has just run a step.
     pub(super) fn observe(&mut self, now: Instant, server: usize, agent: &Agent, has_started: bool) -> CheckOutcome {
         let (status, raft) = (agent.raft_status(), agent.raft());
         let fresh = match has_started {
@@ -109,7 +110,8 @@ impl Record {
         self.history.len()
     }
 
-    /// Reserves `count` writer IDs for writes outside the history, and returns the first ID.
+    /// Reserves `count` writer IDs and returns the first one. The IDs identify writes that the operation history does
+    /// not record.
     pub(crate) fn new_writers(&mut self, count: usize) -> usize {
         self.next_writer += count;
         self.next_writer - count

@@ -40,7 +40,7 @@ pub(super) struct Recorder {
     is_gone: BTreeMap<String, bool>,
     /// The call ID of each operation in the history.
     calls: Vec<CallId>,
-    /// For each index, the first call that revealed the index to a client.
+    /// For each log index, the first call that returned this index to a client.
     first_to_show: BTreeMap<Index, CallId>,
 }
 
@@ -347,8 +347,8 @@ impl World {
         }
     }
 
-    /// Records which call revealed the highest index that clients have seen. Does nothing if an earlier call already
-    /// revealed that index.
+    /// Records `call` as the first call to return the highest log index that clients have seen so far. Does nothing if
+    /// an earlier call returned that index.
     pub(super) fn log_shown(&mut self, call: CallId) {
         if let Some(recorder) = &mut self.recorder {
             recorder.first_to_show.entry(self.record.reads.highest()).or_insert(call);
@@ -363,7 +363,8 @@ impl World {
         }
     }
 
-    /// Tags a call's response event with `part`. If the call has not completed, tags the request event instead.
+    /// Marks a call's response in the event log as evidence or as the violation, according to `part`. Marks the request
+    /// instead if the call has not completed.
     pub(super) fn mark_call(&mut self, call: CallId, part: Part) {
         let Some(recorder) = &mut self.recorder else { return };
         let is_of_call = |kind| matches!(kind, Kind::Call { id } | Kind::Answer { id, .. } if id == call);
@@ -372,7 +373,7 @@ impl World {
         }
     }
 
-    /// Looks up the call of an operation in the history, and tags the call with `part`.
+    /// Marks the call of operation `op` in the event log as evidence or as the violation, according to `part`.
     pub(crate) fn mark_operation(&mut self, op: OpId, part: Part) {
         if let Some(call) = self.recorder.as_ref().and_then(|recorder| recorder.calls.get(op)) {
             self.mark_call(*call, part);

@@ -40,7 +40,7 @@ pub(crate) const REFUSED_AFTER: Duration = Duration::from_secs(1);
 pub(crate) enum Parcel {
     /// WAN gossip. `sender` is the sending host and its process generation.
     Gossip { from: SocketAddr, sender: (usize, u64), transmit: Transmit },
-    /// A notification that tells the sender that its WAN gossip stream could not be delivered.
+    /// A delivery failure, reported to the sender of a WAN gossip stream.
     Unreachable { sender: (usize, u64), to: SocketAddr },
     /// A message to a server.
     Message { to: SocketAddr, frame: Bytes },
@@ -73,7 +73,8 @@ pub(crate) struct RemoteLink {
     remote_call_count: u64,
     /// The server addresses of each datacenter.
     pub(crate) directory: Arc<Vec<Vec<IpAddr>>>,
-    /// The number of the datacenter whose name a new cluster should claim. The `TakenName` fault sets this field.
+    /// A request from the `TakenName` fault to start a new cluster under the name of an existing datacenter. Holds the
+    /// number of that datacenter.
     pub(crate) taken_name: Option<usize>,
     /// Whether this datacenter has finished its work and is only waiting for the other datacenters.
     pub(super) is_done: bool,

@@ -3,8 +3,8 @@
 use std::any::Any;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
-/// A handle to a set that holds at most one value of each type. The set is an append-only list, so several values can
-/// be locked at once.
+/// A handle to shared storage that holds at most one value of each type. The storage is an append-only list with one
+/// mutex per value, so several values can be locked at once.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Shared(Arc<OnceLock<(Box<dyn Any + Send + Sync>, Self)>>);
 

@@ -135,7 +135,8 @@ pub(crate) fn run(args: &Args) -> Result<(), String> {
     Ok(())
 }
 
-/// Builds `simulator` with all candidates that compile, and returns their numbers in order. Reuses an earlier build.
+/// Builds a simulator at the path `simulator`, including every candidate mutation that compiles. Returns the sorted
+/// indexes of those candidates. Reuses an earlier build if there is one.
 fn build(tree: &Tree, candidates: &[Mutation], simulator: &Path) -> Result<Vec<usize>, String> {
     let list = simulator.with_extension("json");
     let earlier = std::fs::read(&list).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());

@@ -24,8 +24,8 @@ const ONLY_SERVERS: [&str; 4] = ["rot", "lost_files", "zeroed_log", "dismissal"]
 /// The faults that affect the links between the hosts of a datacenter.
 const NETWORK_FAULTS: [&str; 6] = ["partition", "backlog", "weather", "slow_link", "narrow_link", "echo"];
 
-/// Checks that the cluster can recover from a fault. The plan must enable the features that the recovery needs. The
-/// error explains how to enable the missing features.
+/// Checks that the plan enables the features that the cluster needs to recover from this kind of fault. The error says
+/// how to enable them.
 pub(super) fn check_needs(kind: &Kind, plan: &Plan) -> Result<(), String> {
     let remedy = match kind.needs {
         needs if needs.are_met(&plan.available()) => return Ok(()),

@@ -23,8 +23,8 @@ const COMMON: [&str; 5] = ["at", "at_ms", "for", "in", "comment"];
 /// The fields that `for` can set, in order of preference.
 const DURATIONS: [&str; 3] = ["ms", "down_ms", "wipe_ms"];
 
-/// The fields that a fault's main value can set, in order of preference. The main value follows the fault's name. For
-/// example, `"crash": "n1"` sets `target`.
+/// The fields that the value after a fault's name can set, in order of preference. For example, `"crash": "n1"` sets
+/// `target` to `n1`.
 const SUBJECTS: [&str; 4] = ["target", "cut", "moment", "datacenter"];
 
 const ROLES: [&str; 2] = ["leader", "follower"];

@@ -43,11 +43,10 @@ use overlay::Overlay;
 /// The maximum size of a plan file, in bytes.
 const MAX_BYTES: u64 = 16 << 20;
 
-/// The default time between the end of the last fault and the end of the fault phase. It applies if the plan sets no
-/// duration.
+/// How long the fault phase continues after the last fault has ended, if the plan sets no duration.
 const MARGIN_MS: u64 = 2_000;
 
-/// The fields that make a plan complete.
+/// The fields that a complete plan must have. A plan that lacks one of them is treated as hand-written.
 const REQUIRED: [&str; 10] =
     ["seed", "scenario", "raft_multiplier", "hosts", "network", "clients", "keys", "trouble_ms", "calm_ms", "troubles"];
 
@@ -141,8 +140,10 @@ impl Plan {
         text.parse().map_err(|why| format!("{} is not a valid plan: {why}", path.display()))
     }
 
-    /// Returns a warning for each fault that starts after the fault phase. Such faults are skipped, and only complete
-    /// plans can have them. They are not errors, because earlier releases accepted them.
+    /// Returns a warning for each fault that starts after the fault phase, and is therefore skipped.
+    ///
+    /// Such a fault is an error in a hand-written plan. A complete plan only gets a warning, because earlier releases
+    /// accepted such plans.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
@@ -356,7 +357,8 @@ fn too_late(at_ms: u64, plan: &Plan, key: &str) -> String {
     )
 }
 
-/// Returns the fields of a JSON object that the simulator has built.
+/// Returns the fields of a JSON object. Panics if `value` is not an object, so pass only values that the simulator
+/// built itself.
 fn fields_of(value: Value) -> Map<String, Value> {
     match value {
         Value::Object(fields) => fields,

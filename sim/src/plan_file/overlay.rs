@@ -195,8 +195,8 @@ pub(super) fn datacenter_number(text: &str, count: usize) -> Result<usize, Strin
 #[derive(Clone, Copy)]
 pub(super) struct Overlay<'a> {
     outline: &'a Outline,
-    /// Whether the value belongs to a workload's settings. The defaults do not show which of those settings are
-    /// optional.
+    /// Whether a workload's settings are being merged. Any of these settings may be null, because the defaults do not
+    /// show which ones are optional.
     is_in_workload: bool,
 }
 
@@ -331,8 +331,8 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// Returns the default value of an optional object that is absent from the default plan. `key` names the object.
-    /// Returns null if there is no such object.
+    /// Returns the defaults for the optional section `key`, such as `snapshots`, for use when the default plan omits
+    /// that section. Returns null for any other key.
     fn template(key: &str) -> Value {
         match key {
             "snapshots" => {

@@ -9,8 +9,8 @@ use super::faults::Plan;
 use super::host::interrupt::is_interrupted;
 use super::run::{Outcome, Program, run};
 
-/// The maximum delay between the starts of two runs. Each run waits for the previous run's programs to start, because
-/// starting all programs at once would slow them all down.
+/// How long a run waits at most for the previous run's programs to start. Runs start one after another, because
+/// starting all programs at once would slow them down.
 const START_TIME: Duration = Duration::from_secs(2);
 
 /// The stack size of a run's thread. It equals the stack size of a main thread.

@@ -47,8 +47,8 @@ impl Results {
         }
     }
 
-    /// Checks whether the passing runs exercised the requested rules. If they did not, returns a message that explains
-    /// why the result is inconclusive.
+    /// Returns why the passing runs prove nothing, for example because no output matched `--acts`. Returns `None` if
+    /// the runs exercised the requested rules.
     fn inconclusive_reason(&self, args: &TestArgs) -> Option<&'static str> {
         let watches_keys = !args.fenced.is_empty() || !args.never_decreases.is_empty();
         if args.acts.is_some() && !self.has_acted {

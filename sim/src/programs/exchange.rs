@@ -72,7 +72,7 @@ pub(super) struct Request {
     pub(super) is_local: bool,
     /// Whether the request is a read with the default consistency.
     pub(super) is_default_read: bool,
-    /// The number of prefix reads in the request that return values.
+    /// The number of operations in the request that read all values under a prefix.
     pub(super) prefixes: usize,
 }
 

@@ -132,7 +132,7 @@ impl Live {
         self.ignored.push(call);
     }
 
-    /// Asks the leader to destroy a session. Returns whether there is a leader.
+    /// Asks the leader to destroy a session. Returns false if there is no leader.
     pub(super) fn destroy(&mut self, session: SessionId) -> bool {
         let Some(leader) = self.cluster.leader() else { return false };
         self.ignored.push(self.cluster.call(leader, session::Request::Destroy { id: session.to_string() }));

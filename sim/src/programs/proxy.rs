@@ -70,8 +70,8 @@ pub(super) struct Proxy {
 }
 
 impl Proxy {
-    /// Accepts a request. Each copy has one port. One more port follows, which belongs to the `--check` command.
-    /// Requests to that last port are exempt from rules and faults.
+    /// Accepts a request. The port identifies the sender: each copy has its own port, and the last port belongs to the
+    /// `--check` command. Rules and faults do not apply to requests from `--check`.
     pub(super) fn accept(&mut self, parts: &mut Parts, arrival: Arrival) {
         let Arrival { port: copy, request, responder } = arrival;
         let (method, uri) = (request.method().clone(), request.uri().clone());

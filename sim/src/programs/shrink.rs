@@ -22,7 +22,8 @@ const MAX_ROUNDS: usize = 4;
 /// are the likely causes.
 const MAX_SINGLES: usize = 4;
 
-/// How much longer a candidate without faults runs than the failed run did.
+/// The extra running time for a candidate plan that has no faults. Such a plan runs for the duration of the failed run
+/// plus this margin.
 const MARGIN: Duration = Duration::from_secs(3);
 
 /// The smallest failing plan that shrinking found.

@@ -72,7 +72,7 @@ pub(super) struct Entry {
     pub(super) topic: Topic,
     pub(super) key: Option<Bytes>,
     pub(super) text: String,
-    /// The number of similar events that were dropped. These events followed this entry within the same second.
+    /// The number of later events with the same copy and topic that were dropped within the same second.
     pub(super) omitted: usize,
 }
 

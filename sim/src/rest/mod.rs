@@ -89,8 +89,8 @@ impl Exchange {
     }
 }
 
-/// The HTTP client of a workload. The seed decides which of the workload's simulated clients send their calls through
-/// HTTP.
+/// The HTTP layer that a workload's simulated clients share. Only some of the clients send their calls through HTTP,
+/// depending on the seed.
 #[derive(Debug, Default)]
 pub(crate) struct Client {
     /// A random number generator for each client that uses HTTP. The generator chooses among equivalent encodings.

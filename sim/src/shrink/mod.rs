@@ -28,8 +28,8 @@ use passes::{PASSES, Pass};
 /// The number of other seeds to try before concluding that a part of the plan is necessary.
 const OTHER_SEEDS: u64 = 3;
 
-/// The constant part of a smaller plan's time limit. The limit is this duration plus 125% of the time that the original
-/// plan took to fail. A run is stopped at the limit, so that passing runs cost no more than failing ones.
+/// The extra simulated time that a candidate plan gets to reproduce the failure. A candidate is stopped after 125% of
+/// the original time to failure, plus this duration. Passing runs therefore cost about as much as failing ones.
 const GRACE: Duration = Duration::from_secs(5);
 
 /// The options for shrinking.
@@ -129,7 +129,8 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Applies the passes whose `removes_parts` flag equals the argument. Returns whether the plan became smaller.
+    /// Applies the passes that remove parts of the plan if `removes_parts` is true, and the other passes if it is
+    /// false. Returns whether the plan became smaller.
     fn round(&mut self, removes_parts: bool, other_seeds: u64) -> Result<bool, OutOfTime> {
         let mut has_shrunk = false;
         for pass in PASSES.iter().filter(|pass| pass.removes_parts == removes_parts) {

@@ -46,8 +46,7 @@ const CLIENT_COUNTS: [&str; 4] = ["users", "operators", "managers", "bearers"];
 /// The fault and workload fields that hold a host number or a list of host numbers.
 const HOSTS: [&str; 5] = ["host", "bridge", "halves", "one_way", "disabled"];
 
-/// The minimum duration for shrinking, in milliseconds. A fault, or the gap before a fault, is shortened only if it
-/// lasts longer than this.
+/// The duration, in milliseconds, at or below which shrinking stops shortening a fault or the gap before it.
 const SHORT_MS: u64 = 1_000;
 
 impl Pass {

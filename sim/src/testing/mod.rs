@@ -39,8 +39,8 @@ const MAX_CLIENT_AGENTS: usize = 64;
 /// The maximum duration of a phase or outage in a test.
 const MAX_PHASE: Duration = Duration::from_secs(3_600);
 
-/// The errors that guests returned, by guest name. Each entry describes the lowest seed that made the guest return an
-/// error. The entry holds that seed and the guest's last error in that run.
+/// The last error of each guest program, with the seed of that run, keyed by program name. If several seeds produce an
+/// error, the lowest seed wins.
 type LastErrors = Arc<Mutex<BTreeMap<String, (u64, String)>>>;
 
 /// Runs guest programs against a simulated cluster, under the faults of many seeds.
@@ -278,7 +278,7 @@ impl Test {
         self.prepare(plan, setup).0
     }
 
-    /// Returns the simulation of `plan` and a cell. The cell is set if a guest panics during the simulation.
+    /// Returns the simulation of `plan`, and a shared cell that records a guest's panic during the simulation.
     fn prepare(&self, plan: Plan, setup: impl Fn(&mut Sim)) -> (Simulation, Arc<OnceLock<GuestPanic>>) {
         let Sim { programs, invariants, .. } = describe(&setup);
         let kernel = if self.runtime == RuntimeKind::Executor { Kernel::Plain } else { Kernel::default() };
@@ -350,7 +350,7 @@ fn describe(setup: &impl Fn(&mut Sim)) -> Sim {
     sim
 }
 
-/// Adds checks that remove each expected key from `unwritten` when the key changes.
+/// Watches the keys that the guests are expected to write, and removes a key from `unwritten` as soon as it changes.
 fn watch_keys(sim: &mut Sim, unwritten: &Arc<Mutex<BTreeSet<String>>>) {
     for key in sim.expected_keys.clone() {
         let (unwritten, written) = (Arc::clone(unwritten), key.clone());
@@ -361,7 +361,8 @@ fn watch_keys(sim: &mut Sim, unwritten: &Arc<Mutex<BTreeSet<String>>>) {
     }
 }
 
-/// Records the errors that the guests return in the run of `seed`. The result does not depend on the order of runs.
+/// Records each guest program's last error. If several seeds produce an error, the lowest seed wins, so the order of
+/// the runs does not matter.
 fn watch_errors(sim: &mut Sim, seed: u64, errors: &LastErrors) {
     for program in &mut sim.programs {
         let (errors, name) = (Arc::clone(errors), program.name.clone());

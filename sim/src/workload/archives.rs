@@ -128,8 +128,8 @@ pub struct Archives {
     must_fail: BTreeSet<CallId>,
     /// The latest store index that the operator has seen.
     generation: Index,
-    /// A store index from before the last completed restore. `attempted` is the store index that the operator saw when
-    /// the current restore attempt began.
+    /// The value that `attempted` had for the last completed restore, used to build outdated restore requests.
+    /// `attempted` is the latest store index that the operator had seen when the current restore began.
     superseded: Option<Index>,
     attempted: Index,
     /// The archive of an unfinished restore. The restore may still have completed after the operator stopped.

@@ -40,7 +40,8 @@ const CAPACITY: usize = 4096;
 enum Script {
     /// Checks that the least recently used entry is evicted when the cache is full.
     Eviction,
-    /// Checks that an entry is refreshed for ten minutes after its last use. A later read must query the servers.
+    /// Checks that the agent stops refreshing a cache entry after ten minutes without use. The next read of that entry
+    /// must query the servers.
     Idle,
 }
 

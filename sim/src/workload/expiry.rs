@@ -124,7 +124,7 @@ impl Clients {
         }
     }
 
-    /// Generates a read, which waits for a change after `index` unless that index is 0.
+    /// Generates a read. If `index` is not 0, the read blocks until there is a change after `index`.
     fn draw_read(&mut self, key: Bytes, index: Index) -> Ask {
         let consistency = *self.rng.pick(&[Consistency::Default, Consistency::Consistent, Consistency::Stale]);
         let read = ReadOptions { consistency, index, wait: (index > Index(0)).then_some(WAIT) };

@@ -65,8 +65,8 @@ fn same_seed_sends_the_same_messages() {
     assert_ne!(messages(7), messages(8));
 }
 
-/// Raft assumes that disks keep their data. If servers lose their data but keep their IDs, they commit a conflicting
-/// history.
+/// Checks that a violation panics with the name of the violated rule. To cause a violation, the test wipes all servers
+/// but keeps their IDs. Raft assumes that disks keep their data, so the servers then commit a conflicting history.
 #[test]
 #[should_panic(expected = "violation of raft/")]
 fn violation_panics_with_its_rule() {

@@ -1,4 +1,5 @@
-//! Tests the story, the picture and the HTML page of a failure. The page is opened in a browser without network access.
+//! Tests the reports for a failure: the story (a text summary), the picture and the HTML page. The page is opened in a
+//! browser without network access.
 
 use lictor_core::api::kv::{PutMode, Request as Kv};
 use lictor_core::api::{Request, Response, session};

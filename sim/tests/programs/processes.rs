@@ -1,4 +1,5 @@
-//! Tests programs that do not start, hide their child processes, or flood their output or their connections.
+//! Tests misbehaving programs. These programs fail to start, hide their child processes, or flood their output or their
+//! connections.
 
 use std::path::Path;
 

@@ -60,8 +60,8 @@ struct StandIn {
     last_id: CallId,
     leader: Option<LeaderInfo>,
     is_suspect: bool,
-    /// The time of the last message from the leader. The next two fields hold the times of the leader's last
-    /// confirmation and of the last leader query.
+    /// The time of the last message from the leader. `confirmed` is when the leader last confirmed its term, and
+    /// `asked` is when the last leader query was sent.
     heard: Option<Instant>,
     confirmed: Option<Instant>,
     asked: Option<Instant>,

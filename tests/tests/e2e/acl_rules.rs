@@ -10,9 +10,8 @@ use serde_json::json;
 
 use super::acl::{ROOT, ask, configured, token, wait_for_tokens};
 
-/// The test cases. Each case has a request, its body, an ACL rule and a response. The request needs the rule if
-/// `acl_enforce_version_8` is set. A token without the rule must get the listed response, which is a status code or a
-/// filtered result.
+/// The test cases for `acl_enforce_version_8`. Each tuple holds a request, its body, the ACL rule that the request
+/// needs, and the expected response for a token without that rule. The response is a status code or a filtered result.
 #[rustfmt::skip]
 const RULES: &[(&str, &str, &str, &str)] = &[
     ("GET /v1/agent/self", "", r#"agent "alone" { policy = "read" }"#, "403"),

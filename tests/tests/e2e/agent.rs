@@ -29,7 +29,8 @@ fn dev_mode_accepts_its_first_write_soon_after_startup() {
     assert!(elapsed < Duration::from_secs(5));
 }
 
-/// Nomad parses the `build` tag, and uses the part before the colon as the version.
+/// Checks that the `build` tag has a three-part version number before the colon. Nomad parses that part as the agent's
+/// version.
 #[test]
 fn build_tag_has_a_version_that_clients_can_parse() {
     let tags = Agent::dev().get("/v1/agent/self").json()["Member"]["Tags"].clone();

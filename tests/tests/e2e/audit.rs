@@ -53,8 +53,8 @@ fn records(directory: &Path) -> Vec<Value> {
     text(directory).lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// Stops the agent once the log has `count` records that contain `mark`. A stopping agent waits only one second for its
-/// queued records, and a sync on a busy disk can take longer.
+/// Waits until `count` audit records contain `mark`, and then stops the agent. Stopping earlier could lose records: the
+/// agent waits only one second for queued records at shutdown, and a sync on a busy disk can take longer.
 fn stop_when_recorded(agent: Agent, directory: &Path, mark: &str, count: usize) {
     until(&format!("{mark} is recorded"), || {
         (text(directory).lines().filter(|line| line.contains(mark)).count() >= count).then_some(())

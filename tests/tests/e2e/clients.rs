@@ -11,8 +11,8 @@ use serde_json::json;
 /// How long a query must stay unanswered to count as blocking.
 const BLOCKING_TIME: Duration = Duration::from_millis(200);
 
-/// Runs a script against an agent. The script uses the Consul client `library`. `program` is first run with the
-/// arguments in `import`, to test whether it can load the library.
+/// Runs a script that uses the Consul client `library` against an agent. `program` is the interpreter, and `import`
+/// holds arguments that make the interpreter load the library. The test is skipped if the library cannot be loaded.
 fn run_script(program: &str, library: &str, import: [&str; 2], script: &str) {
     let loaded = Command::new(program).args(import).output().ok().filter(|output| output.status.success());
     let Some(_) = require(library, loaded.ok_or(format!("{program} or the library is not installed"))) else { return };

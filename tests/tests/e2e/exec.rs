@@ -232,7 +232,8 @@ fn closed_stdout_interrupts_the_job(agent: &Agent) {
     wait_for_cleanup(agent);
 }
 
-/// The job has finished, but its last line of output does not fit in the pipe. A single interrupt must end the process.
+/// Checks that a single interrupt ends `lictor exec` while it is blocked on its last line of output. The job has
+/// already finished, but that line does not fit into the pipe.
 fn interrupt_works_while_the_last_line_is_blocked(agent: &Agent) {
     /// The page size. A pipe's buffer holds sixteen pages.
     const PAGE: usize = 4096;
@@ -255,7 +256,8 @@ fn interrupt_works_while_the_last_line_is_blocked(agent: &Agent) {
     assert_eq!(ended.code(), Some(0), "the job had succeeded");
 }
 
-/// A hung agent is reported as silent. The other agents need several seconds to detect the hang.
+/// Checks that a job reports a hung agent as silent. The other agents need several seconds to detect the hang, so the
+/// job still targets the hung agent.
 fn silent_node_is_reported(agent: &Agent, hanging: &Agent) {
     hanging.signal(Signal::STOP);
     let json = command(agent, &["exec", "-json", "-wait=5s", "true"]).stdout(Stdio::piped()).spawn().unwrap();

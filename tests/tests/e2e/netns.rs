@@ -149,7 +149,8 @@ fn partitioned_cluster_recovers_after_healing() {
     assert_eq!(agents.all[3].get("/v1/kv/smaller").status, 404, "what was refused has not happened");
 }
 
-/// Each of two datacenters has three servers and a client agent. The link between them has a round-trip time of 100 ms.
+/// Checks that two datacenters communicate over a link with a round-trip time of 100 ms, and recover from a partition.
+/// Each datacenter has three servers and a client agent.
 #[test]
 fn distant_datacenters_communicate_and_survive_a_partition() {
     const ONE_WAY: Duration = Duration::from_millis(50);

@@ -54,12 +54,12 @@ const OWN_ERRORS: [&str; 5] = [
     "connection refused",
     "503 the agent is shutting down",
 ];
-/// The errors that writers at other agents may see when a server restarts. On a busy machine, the server may stop
-/// before it has answered a forwarded write.
+/// The errors that a write may get while a server other than the client's own agent restarts. On a busy machine, that
+/// server may stop before it has answered the forwarded write.
 const WRITE_ERRORS: [&str; 1] =
     ["500 rpc error: lost contact with the leader; a write may or may not have taken place"];
-/// The errors that blocking queries at other agents may get when a server restarts. They occur if the query has been
-/// open for longer than the agent's timeout for finding a leader.
+/// The errors that a blocking query may get while a server other than the client's own agent restarts. These errors
+/// occur if the query has been open for longer than the agent's timeout for finding a leader.
 const WAITING_ERRORS: [&str; 1] = ["500 No cluster leader"];
 
 /// Unpacks the released binary into `folder` and returns its path. The error explains why the binary is unavailable.
@@ -274,8 +274,8 @@ impl Cluster {
         }
     }
 
-    /// Asserts that each of a client's errors was caused by a restart. If the restarted agent is not the client's own
-    /// agent, only `other_errors` are allowed.
+    /// Asserts that each of a client's errors was caused by a restart. A restart of the client's own agent may cause
+    /// `OWN_ERRORS`. A restart of any other agent may cause only `other_errors`.
     fn assert_explained(&self, client: &Client, other_errors: &[&str]) {
         for (failure, count) in client.errors() {
             // No error is acceptable before the first restart.

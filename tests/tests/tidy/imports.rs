@@ -37,8 +37,8 @@ struct UsedPath {
 }
 
 impl UsedPath {
-    /// Returns the segment that is looked up in the crate root, or `None` if the path does not explicitly go through
-    /// the root.
+    /// Returns the first path segment below the crate root, such as `a` in `crate::a::b`. Returns `None` if the path
+    /// does not explicitly go through the root.
     fn name_in_root(&self) -> Option<&String> {
         let supers = self.segments.iter().take_while(|segment| *segment == "super").count();
         match self.segments[0].as_str() {

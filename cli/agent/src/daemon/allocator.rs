@@ -24,9 +24,9 @@ pub(super) async fn collect(release_memory: fn()) {
 /// Runs `task` on a short-lived thread within the current runtime, so that the task's memory can be released
 /// afterwards.
 ///
-/// The allocator returns freed memory to the thread that allocated it. A sleeping thread does not release that memory
-/// to the system. If the startup task ran on a long-lived thread, that thread would retain as much memory as the whole
-/// raft log takes.
+/// The allocator returns freed memory to the thread that allocated it, and a sleeping thread does not release that
+/// memory to the system. Starting the agent allocates enough memory for the whole raft log, and a long-lived thread
+/// would retain all of it.
 pub(super) fn on_own_thread<T: Send>(task: impl FnOnce() -> T + Send) -> T {
     let runtime = tokio::runtime::Handle::current();
     let within_runtime = || {

@@ -42,8 +42,8 @@ use crate::support::ready_file::ReadyFile;
 use crate::support::signals::{ENDING, Signals, go_name};
 use crate::version::{VERSION, consul_version, is_named_consul};
 
-/// The overall timeout for leaving the cluster. It covers a server's removal from raft and the two gossip steps. The
-/// individual steps also have their own timeouts.
+/// The overall timeout for leaving the cluster. It covers removing a server from raft, gossiping the intent to leave,
+/// and gossiping that the agent has left. Each of these steps also has its own timeout.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The grace period for a new server to join a cluster. The server logs a warning if it has not been added to a cluster
@@ -365,8 +365,8 @@ fn raise_file_limit() -> Option<u64> {
     current
 }
 
-/// Returns the product name that the startup lines show. The name matters because the Testcontainers library waits for
-/// a line that mentions Consul.
+/// Returns the product name for the startup messages: "Consul" if the program was started as `consul`, and otherwise
+/// "Lictor". The Testcontainers library waits for a line that mentions Consul.
 fn product() -> &'static str {
     if is_named_consul() { "Consul" } else { "Lictor" }
 }

@@ -118,7 +118,8 @@ impl std::fmt::Debug for Builder {
     }
 }
 
-/// Returns the default node name, which is random unless there is a data directory.
+/// Returns the default node name. The name is derived from the data directory's path, or is random if there is no data
+/// directory.
 fn node_name(data_dir: Option<&Path>) -> String {
     let number = data_dir.map_or_else(random_seed, |path| {
         let mut hasher = DefaultHasher::new();
@@ -143,8 +144,8 @@ fn reject_process_settings(plan: &Plan) -> Result<(), Error> {
     }
 }
 
-/// Rejects two kinds of cluster settings: those that development mode would ignore, and those that would create two
-/// clusters in one gossip pool.
+/// Rejects settings that conflict with development mode. `data_dir` is rejected because it would be ignored.
+/// `start_join` is rejected on a server, because joining would put two clusters in one gossip pool.
 fn reject_cluster_settings(plan: &Plan) -> Result<(), Error> {
     let problem = if plan.given.0.data_dir.is_some() {
         "the setting data_dir has no effect in development mode"

@@ -10,8 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::settings::{AuditSink, PartialConfig};
 
-/// The default name of the log file. It is used if `log_file` names a directory. The audit log uses `AUDIT_NAME`
-/// instead.
+/// The file name to use if the `log_file` setting is a directory. The audit log uses `AUDIT_NAME` instead.
 const NAME: &str = "lictor.log";
 pub(crate) const AUDIT_NAME: &str = "audit.json";
 

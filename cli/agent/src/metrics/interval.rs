@@ -10,8 +10,8 @@ use serde_json::{Map, json};
 use super::table::{Kind, Metric, Snapshot, Value};
 use super::telemetry::Telemetry;
 
-/// The maximum number of duration samples per series and interval for statsd. The sample rate is sent along with the
-/// samples.
+/// The maximum number of durations that one time series sends to statsd in each interval. If there are more, the agent
+/// sends a sample of them along with the sample rate.
 const SENT_DURATIONS: usize = 100;
 
 /// The metrics of one interval.
@@ -153,7 +153,8 @@ mod tests {
     use crate::metrics::table::tests::{named, series, times};
     use crate::metrics::telemetry::tests::telemetry;
 
-    /// Returns a ten-second interval with 30 proposals, and writes with the given durations in seconds.
+    /// Returns the metrics of a ten-second test interval. The interval has 30 raft proposals, and one key-value write
+    /// for each duration in `writes` (in seconds).
     fn interval(writes: &[u64]) -> Interval {
         let snapshot = |proposals: u64, writes: &[u64]| {
             vec![

@@ -12,8 +12,8 @@ use lictor_runtime::timer::{Timer, Times};
 #[derive(Debug)]
 pub(super) struct Requests {
     by_number: Box<[OnceLock<Arc<Endpoint>>]>,
-    /// The same counters as in `by_number`, keyed by method and path. The path is cut off before any key or object
-    /// name. Routes share their counters if they differ only after that name.
+    /// The same counters as in `by_number`, keyed by HTTP method and path prefix. The prefix ends where a key or object
+    /// name would start, so `/v1/kv/a` counts as `v1_kv_`. Routes with the same method and prefix share their counters.
     by_labels: Mutex<BTreeMap<[String; 2], Arc<Endpoint>>>,
     refusals: [AtomicU64; Served::REFUSALS.len()],
 }

@@ -441,8 +441,9 @@ fn replication<V: Into<Value>>(readings: &Readings<'_>, value: fn(&Replication) 
     each(readings.agent.activity.replication.iter().map(|(id, follower)| ([id.0.to_string()], value(follower))))
 }
 
-/// Creates one series for each follower of this leader. The `value` function also receives the last index of the
-/// leader's log. The labels include the ID, because a server and its replacement may have the same name.
+/// Creates one series for each follower of this leader. `value` receives the follower's health and the leader's last
+/// log index. Each series is labelled with the follower's name and ID, because a server and its replacement may have
+/// the same name.
 fn followers<V: Into<Value>>(readings: &Readings<'_>, value: fn(&ServerHealth, u64) -> V) -> Vec<Series> {
     let last = readings.agent.raft.map_or(0, |raft| raft.last.index.0);
     let followers = readings.agent.health.iter().flat_map(|health| &health.servers).filter(|server| !server.leader);

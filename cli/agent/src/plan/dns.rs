@@ -17,8 +17,8 @@ const RECURSOR_PORT: u16 = 53;
 pub(crate) struct Plan {
     /// The addresses to listen on. Empty if DNS is disabled.
     pub(crate) addresses: Vec<SocketAddr>,
-    /// Whether the port was set explicitly. If so, failing to bind the port is an error. Otherwise the agent starts
-    /// without DNS if the default port is in use.
+    /// Whether the agent must fail to start if it cannot bind the DNS port. This is true if the port was set
+    /// explicitly. If the default port is in use, the agent starts without DNS.
     pub(crate) is_required: bool,
     pub(crate) options: Options,
 }

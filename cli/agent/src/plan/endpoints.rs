@@ -39,8 +39,10 @@ impl Endpoints {
     }
 }
 
-/// Returns the addresses for HTTPS. An HTTPS port without a certificate normally causes only a warning, because test
-/// harnesses use that configuration. The missing certificate is an error if HTTP is disabled.
+/// Returns the addresses on which to serve HTTPS.
+///
+/// If an HTTPS port is set without a certificate, this function disables HTTPS and only warns, because test harnesses
+/// use that configuration. It fails if HTTP is disabled too, because the API would be unreachable.
 fn https_addresses(
     config: &PartialConfig,
     client_addr: &str,

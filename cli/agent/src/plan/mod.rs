@@ -82,7 +82,8 @@ pub(crate) struct Plan {
     pub(crate) sources: Sources,
     /// Whether a change to a file in `sources` triggers a reload.
     pub(crate) reloads_automatically: bool,
-    /// A startup error. If it is set, the settings are valid but the agent cannot start.
+    /// A deferred error, such as an unsupported protocol version. It does not prevent the plan from being built, but
+    /// starting the agent fails with this error.
     pub(crate) start_error: Option<String>,
     /// Warnings for the operator.
     pub(crate) warnings: Vec<String>,

@@ -6,7 +6,7 @@ use super::role::{self, Role};
 use super::validate;
 use crate::settings::PartialConfig;
 
-/// The validated settings on which the rest of the plan depends.
+/// The node's basic settings, after validation. The rest of the agent's configuration depends on them.
 pub(super) struct Node {
     pub(super) name: String,
     pub(super) datacenter: String,

@@ -150,8 +150,8 @@ fn cipher_suites(key: &str, list: &Option<String>, warnings: &mut Vec<String>) -
     Ok(Some(suites))
 }
 
-/// Returns the protocol-specific path `own`, such as the one for HTTPS. If `own` is not set, returns the shared default
-/// `of_all`.
+/// Chooses the path of a TLS file or directory. `own` is the setting for one protocol, such as HTTPS. It overrides
+/// `of_all`, the setting for all protocols.
 fn path(own: &Option<String>, of_all: &Option<String>) -> Option<PathBuf> {
     own.as_ref().or(of_all.as_ref()).filter(|text| !text.is_empty()).map(PathBuf::from)
 }

@@ -12,8 +12,9 @@ use crate::settings::PartialConfig;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
     pub(crate) bind: SocketAddr,
-    /// Whether the WAN port or a list of servers to join was configured explicitly. If so, failing to bind the port is
-    /// an error. Otherwise, a server that finds the port in use starts without the WAN pool.
+    /// Whether the server must fail to start if it cannot bind the WAN port. This is true if the configuration sets the
+    /// port or lists WAN servers to join. If this is false and the port is in use, the server starts without the WAN
+    /// pool.
     pub(crate) is_required: bool,
     /// Servers to join at startup. At least one must answer.
     pub(crate) start_join: Vec<String>,

@@ -50,8 +50,8 @@ pub(crate) type ReloadRequest = oneshot::Sender<Result<Vec<String>, String>>;
 #[derive(Clone)]
 pub(crate) struct Process {
     pub(crate) log: Log,
-    /// The guard program, which cleans up if the agent is killed. The guard then kills the commands started by checks,
-    /// watches and remote execution.
+    /// The helper program that kills the agent's child processes if the agent itself is killed. Health checks, watches
+    /// and remote execution start such processes.
     pub(crate) guard: Guard,
 }
 

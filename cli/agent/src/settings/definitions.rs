@@ -53,8 +53,8 @@ impl Kind for Vec<CheckDefinition> {
     }
 }
 
-/// Checks the durations of a health check that have no unit, which are read as nanoseconds. Rejects a small number.
-/// Accepts a number with a warning if it is plausible as nanoseconds.
+/// Validates the unitless durations in a health check definition. A number without a unit means nanoseconds. A positive
+/// value below 100 ms is rejected as a likely mistake, and a larger value causes a warning.
 fn check_units(check: &Value, name: &str, remarks: &mut Vec<String>) -> Result<(), String> {
     const PLAUSIBLE_NANOS: f64 = 1e8;
     for (key, value) in fields(check, &["ttl", "interval", "timeout", "deregistercriticalserviceafter"]) {
@@ -90,8 +90,8 @@ fn objects<'v>(key: &str, value: &'v Value) -> Result<&'v [Value], String> {
     }
 }
 
-/// Returns `"service"` if all `keys` are valid fields of a service definition, or `"check"` if they are all valid
-/// fields of a check definition.
+/// Guesses which kind of definition `keys` belong to. Returns `"service"` if they are all service fields, `"check"` if
+/// they are all check fields, and otherwise `None`.
 pub(crate) fn definition_kind(keys: &[&str]) -> Option<&'static str> {
     let definition = Value::from_iter(keys.iter().map(|key| ((*key).to_owned(), Value::Null)));
     let name = "any".to_owned();

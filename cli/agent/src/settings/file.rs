@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use super::kinds::wrong;
 use super::{PartialConfig, SETTINGS, audit, without_effect};
 
-/// The maximum number of keys that are listed by name in the errors or warnings about one file.
+/// The maximum number of keys to list in the errors or warnings for one configuration file.
 pub(crate) const MAX_LISTED_KEYS: usize = 20;
 
 /// The keys that hold service and check definitions.
@@ -39,8 +39,8 @@ impl ParsedFile {
     /// Parses the top-level object of a file. As in Consul, keys are case-insensitive. An error names the key and the
     /// expected type.
     ///
-    /// Services and checks are validated only if the file has no unknown keys. Otherwise a required field might seem to
-    /// be missing when it is really one of the unknown keys.
+    /// If the file has unknown keys, its services and checks are not validated. An unknown key may be a misplaced
+    /// required field, and validation would misleadingly report that field as missing.
     pub(crate) fn of(object: &Map<String, Value>) -> Result<Self, String> {
         let mut parsed = Self::default();
         let keys = object.iter().map(|(key, value)| (key.to_ascii_lowercase(), value));

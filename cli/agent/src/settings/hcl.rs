@@ -9,7 +9,8 @@ use crate::settings::MAX_LISTED_KEYS;
 /// a list that contains a single object is treated as that object.
 const LISTS: [&str; 7] = ["checks", "commands", "params", "segments", "services", "upstreams", "watches"];
 
-/// The keys that may be repeated. Each is paired with the key of the list that collects its values.
+/// The keys that may be repeated, as `(singular, plural)` pairs. For example, repeated `check` blocks are collected
+/// into the `checks` list.
 const REPEATED: [(&str, &str); 2] = [("check", "checks"), ("service", "services")];
 
 /// The keys of objects with user-defined field names. These field names keep their case, while all other field names
@@ -25,7 +26,7 @@ const COMMANDS: [&str; 3] = ["args", "script_args", "scriptargs"];
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Content {
     pub(crate) value: Value,
-    /// Warnings about keys that were repeated, where only the last value takes effect.
+    /// Warnings about duplicate keys whose earlier values were overwritten.
     pub(crate) remarks: Vec<String>,
 }
 

@@ -24,7 +24,7 @@ pub struct ServiceInFile {
     pub unknown_key: Option<String>,
 }
 
-/// Returns whether a warning about a file reports an unknown key in a service or check.
+/// Returns whether `warning` is about an unknown key in a service or check definition.
 #[must_use]
 pub fn is_about_unknown_key(warning: &str) -> bool {
     warning.contains(": unknown key ")

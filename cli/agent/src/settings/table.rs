@@ -66,8 +66,8 @@ impl PartialConfig {
         Ok(())
     }
 
-    /// Returns the keys of the settings that differ from `other` and can change only with a restart. If a key also has
-    /// a newer name, the newer name follows in parentheses.
+    /// Compares these settings with `other`, and returns the keys of the changed settings that require a restart. A key
+    /// that also has a newer name is formatted as `key (newer name)`.
     pub(crate) fn changed(&self, other: &Self) -> Vec<String> {
         let changed = SETTINGS.iter().filter(|setting| !setting.is_reloaded && !(setting.is_same)(self, other));
         let name = |setting: &Setting| match setting.keys[1..].iter().rfind(|key| key.contains('.')) {
@@ -133,7 +133,8 @@ macro_rules! settings {
     };
 }
 
-/// Generates the method that returns the effective value of a setting with a default.
+/// Generates a getter that returns a setting's configured value or its default. A setting without a default gets no
+/// getter.
 macro_rules! value {
     ($field:ident: $type:ty, $key:expr, [], $bounds:expr) => {};
     ($field:ident: $type:ty, $key:expr, [$value:expr], $bounds:expr) => {

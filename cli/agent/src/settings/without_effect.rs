@@ -123,7 +123,7 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
 /// feature disabled.
 pub(super) struct UnsupportedFeature {
     pub(super) key: &'static str,
-    /// The fields that enable the feature, within the object that is the key's value.
+    /// The fields under `key` that turn the feature on, such as `enabled` in `auto_config.enabled`.
     pub(super) names: &'static [&'static str],
     pub(super) instead: &'static str,
 }
@@ -139,8 +139,8 @@ pub(super) fn keys() -> impl Iterator<Item = &'static str> {
     WITHOUT_EFFECT.iter().flat_map(|some| some.keys).copied().chain(features)
 }
 
-/// Returns the reason why `key` is ignored. Returns `None` if the key belongs to a disabled security feature, because
-/// such a key needs no warning.
+/// Returns the reason why `key` is ignored, for use in a warning. Returns `None` for the key of an unsupported security
+/// feature. Such a key is accepted only if it leaves the feature disabled, so it needs no warning.
 pub(crate) fn reason_ignored(key: &str) -> Option<&'static str> {
     WITHOUT_EFFECT.iter().find(|some| some.keys.contains(&key)).map(|some| some.why)
 }

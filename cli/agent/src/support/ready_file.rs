@@ -79,8 +79,8 @@ impl ReadyFile {
         fs::rename(temporary, &self.path).map_err(|error| self.failed(&error))
     }
 
-    /// Removes a stale file from the path. A file is stale if it is empty or is a dead process's ready file. Fails if
-    /// anything else is at the path.
+    /// Removes an existing file at the ready file's path if it is empty or its writer has exited. Fails if the writer
+    /// is still running, or if the path holds something other than a ready file.
     fn remove_stale(&self) -> Result<(), String> {
         let Ok(metadata) = fs::symlink_metadata(&self.path) else { return Ok(()) };
         let path = self.path.display();

@@ -38,9 +38,11 @@ impl WatchSet {
         Self { client, guard, tasks: JoinSet::new(), running: Vec::new() }
     }
 
-    /// Replaces the running watches with `definitions`. Unchanged watches keep running, and the handler of a removed
-    /// watch is allowed to finish. If `has_new_token` is set, also restarts the watches that use the agent's default
-    /// token.
+    /// Replaces the running watches with `definitions`. Unchanged watches keep running. If a removed watch is running
+    /// its handler, the handler is allowed to finish.
+    ///
+    /// `has_new_token` means that the agent's default token has changed. The watches that use this token are then
+    /// restarted.
     pub(crate) fn set(&mut self, definitions: &[Definition], has_new_token: bool) {
         while self.tasks.try_join_next().is_some() {}
         let (mut removed, mut added) = (std::mem::take(&mut self.running), Vec::new());

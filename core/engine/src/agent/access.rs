@@ -26,14 +26,14 @@ use crate::time::{Duration, Instant};
 /// The state file that holds the tokens set through the API.
 const FILE: &str = "tokens";
 
-/// The state file for newer kinds of token, which release 0.2.0 does not support. These tokens need a separate file,
-/// because that release would reject all of [`FILE`] if it contained one of them.
+/// The state file for the kinds of agent token that were added after release 0.2.0. They are stored separately because
+/// 0.2.0 rejects the whole main token file ([`FILE`]) if it contains an unknown kind.
 const LATER_FILE: &str = "more-tokens";
 
 /// The ACL reset file. An operator creates this file in the leader's data directory to allow another ACL bootstrap.
 pub(super) const RESET_FILE: &str = "acl-bootstrap-reset";
 
-/// The deduplication period for denials. Each distinct denial is reported only once per period.
+/// The period within which identical ACL denials are reported only once.
 const REPORT_PERIOD: Duration = Duration::from_secs(60);
 
 /// The maximum number of denials reported in one `REPORT_PERIOD`.
@@ -66,8 +66,9 @@ impl Access {
         }
     }
 
-    /// Applies the tokens that have changed in the configuration. A persisted token takes precedence, as it does at
-    /// startup. Returns whether all changes took effect.
+    /// Applies the agent tokens that changed in a configuration reload. A token that was set through the API and
+    /// persisted overrides the configured one, as it does at startup. Returns `false` if such a token kept a change
+    /// from taking effect.
     pub(super) fn reload_tokens(&mut self, cx: &mut Context, tokens: Vec<(AgentToken, String)>) -> bool {
         let mut is_complete = true;
         for (which, secret) in tokens {

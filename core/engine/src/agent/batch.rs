@@ -21,9 +21,8 @@ use crate::time::Duration;
 /// log.
 const SWEEP_PAUSE: Duration = Duration::from_millis(10);
 
-/// The size of the applied log tail that stays in memory, in bytes. These entries are kept even if no follower is
-/// waiting for them. The limit corresponds to about 100,000 small writes. A server that has missed more receives a
-/// snapshot instead.
+/// How many bytes of already applied log entries stay in memory, even if no follower is waiting for them. This is about
+/// 100,000 small writes. A follower that falls further behind receives a snapshot instead.
 const LOG_BYTES: usize = 16 << 20;
 
 impl Agent {
@@ -178,8 +177,8 @@ impl Agent {
         }
     }
 
-    /// Publishes a new view if one is needed. A new view is needed if the current one would give different answers, or
-    /// if it keeps swept rows in memory.
+    /// Publishes a new read-only view of the agent's state if the current view is outdated. Also replaces the view
+    /// after the store has cleaned up old rows, because the current view keeps those rows in memory.
     fn publish(&mut self) {
         self.membership.refresh_view(&self.cx);
         self.cx.protocols = Arc::clone(&self.membership.view().protocols);
@@ -209,9 +208,10 @@ impl Agent {
         }
     }
 
-    /// If a sweep is due, processes part of the store's backlog and trims the in-memory log. Only entries up to
-    /// `published` are trimmed. Those entries were applied in an earlier batch, so code that inspects the agent between
-    /// batches sees every committed entry before it is dropped.
+    /// Runs the periodic cleanup if it is due: performs part of the store's deferred work, and trims the in-memory log.
+    ///
+    /// The log is trimmed only up to `published`, the last index applied before this batch. Code that inspects the
+    /// agent between batches therefore sees every committed entry before it is dropped.
     fn maybe_sweep(&mut self, published: Index) {
         if self.next_sweep.is_none_or(|due| due <= self.cx.now) {
             let bytes = if self.cx.chooses_rarely(&mut self.rng, 1024) { 0 } else { LOG_BYTES };

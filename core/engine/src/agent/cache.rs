@@ -32,13 +32,11 @@ const MAX_RESPONSES: usize = 4096;
 /// The maximum wait time of the blocking query that refreshes an entry.
 const WATCH_WAIT: Duration = Duration::from_secs(30);
 
-/// The shortened wait time of a refresh query. It applies while a client is blocked at a newer index than the cached
-/// response has.
+/// The wait time of a cache entry's refresh query while a client is blocking on a newer index than the cached one.
 ///
-/// The refresh query returns early only if the result differs from the cached response. It ignores changes that its
-/// filter or token hides. A client with a newer index may hold a different result, even though the current result
-/// equals the cached one. The refresh query would then keep blocking. This short timeout makes it return with the
-/// current index.
+/// Suppose that the cache holds result A, the client has seen a later result B, and the data then changes back to A.
+/// The refresh query keeps blocking, because it returns early only if its result, after filters and ACLs, differs from
+/// A. This short timeout makes the query return with the current index, so that the client can be answered.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
 
 /// The minimum interval between two blocking queries for one entry. The pause coalesces bursts of changes.
@@ -50,10 +48,10 @@ const POLL_PERIOD: (Duration, Duration) = (Duration::from_secs(5), Duration::fro
 /// The delay before a failed refresh is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The idle timeout for refreshing. An entry stops being refreshed if it is not looked up for this long.
+/// How long a cache entry keeps being refreshed after its last lookup.
 const REFRESHED_FOR: Duration = Duration::from_secs(600);
 
-/// The idle timeout for eviction. An entry is dropped if it is not looked up for this long.
+/// How long a cache entry is kept after its last lookup.
 const KEPT_FOR: Duration = Duration::from_secs(72 * 3600);
 
 /// The action that the agent takes for a cached read.
@@ -119,8 +117,8 @@ struct Entry {
     used: Instant,
     /// The calls that are waiting for the next response.
     waiting: Vec<(Ticket, Freshness)>,
-    /// The calls that are waiting for a change, each with the index that it blocks on. The client's result was still
-    /// current at that index.
+    /// The blocking queries that are waiting for this entry to change. Each value is the index at which that client's
+    /// result was last known to be current.
     blocked: BTreeMap<Ticket, Index>,
 }
 
@@ -232,8 +230,8 @@ impl ReadCache {
         outcome
     }
 
-    /// Shortens the wait time of an entry's refresh query if a client is ahead of the cached response. `known` is the
-    /// index that the client's call blocks on.
+    /// Shortens the wait time of an entry's refresh query if a client has seen newer data than the cache has. `known`
+    /// is the index from the client's blocking query.
     fn catch_up(&mut self, cx: &mut Context, id: u64, known: Index) {
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| !entry.is_behind_client) else { return };
         let Some(index) = entry.copy.as_ref().map(|copy| copy.index).filter(|index| *index < known) else { return };
@@ -434,8 +432,10 @@ const fn is_refusal(error: &Error) -> bool {
         || matches!(error, Error::UnknownToken | Error::RootToken | Error::NoSuchQuery | Error::BadQuery(_))
 }
 
-/// Returns the polling interval for a request that does not support blocking. A prepared query can store a token, and
-/// that token can become invalid. The interval also limits how long the query's cached response is served after that.
+/// Returns the refresh interval for a cached request that does not support blocking, such as a prepared query.
+///
+/// The interval depends on the ACL token TTL, because a prepared query can store its own token. If that token is
+/// revoked, the cached response is still served until the next refresh.
 fn poll_period(acl: &Acl) -> Duration {
     (acl.ttl.unwrap_or(Acl::TTL) / 2).clamp(POLL_PERIOD.1, POLL_PERIOD.0)
 }

@@ -48,7 +48,7 @@ pub(super) struct Context {
     cluster: u32,
     outputs: VecDeque<Output>,
     actions: VecDeque<Action>,
-    /// The newest readable protocol version of each live member. The map covers both the LAN and the WAN pool.
+    /// The newest protocol version that each live member can read. The map covers both the LAN and the WAN pool.
     pub(super) protocols: Arc<BTreeMap<PeerId, Protocol>>,
 }
 
@@ -192,9 +192,11 @@ impl Context {
         self.change_files(Purpose::State(then), replace(&format!("{FOLDER}{name}"), seal(value).into()).to_vec());
     }
 
-    /// Writes the log mark. Recovery uses this mark to detect lost log writes. If `fits` is set, the new mark
-    /// overwrites the old mark in place. The mark lies within one disk sector, so after a crash either the old or the
-    /// new mark is intact.
+    /// Writes the log mark, a small file that records where the raft log ends. Recovery uses it to detect lost log
+    /// writes.
+    ///
+    /// `fits` means that the new mark has the same size as the old one, and can overwrite it in place. The mark lies
+    /// within one disk sector, so a crash leaves either the old or the new mark intact.
     pub(super) fn write_log_mark(&mut self, bytes: Bytes, fits: bool) {
         let file = format!("{FOLDER}{LOG_MARK}");
         let ops = if fits { vec![FileOp::Write { file, offset: 0, bytes }] } else { replace(&file, bytes).to_vec() };

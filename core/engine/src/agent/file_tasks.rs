@@ -48,7 +48,7 @@ pub(crate) enum WhenDurable {
     Promise(u64),
     /// Allow the next batch of check states to be written.
     CheckStates,
-    /// Allow the log mark to be written again.
+    /// Allow the next write of the log mark, the file that records where the raft log ends.
     LogMark,
     /// Advertise this datacenter's ID to other agents.
     DatacenterId,

@@ -4,8 +4,8 @@
 //! The journal observes the log entries that the server applies. The journal is kept in memory only, and has no timers
 //! and no outputs.
 //!
-//! An entry may already be committed when this server receives it. The time of such a change is unknown, so the entry
-//! updates the journal's state but creates no event.
+//! A server that is catching up receives entries that are already committed, and cannot tell when they took effect.
+//! These entries update the journal's state but create no events.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -60,8 +60,8 @@ pub(super) struct Journal {
     serial: u64,
     /// The store's failing checks by node and check ID.
     failing: BTreeMap<Name, BTreeMap<String, Failing>>,
-    /// The live sessions whose end will create an event. These are remote execution sessions and sessions that may hold
-    /// locks.
+    /// The live sessions that the journal tracks so that it can record when they end. These are remote execution
+    /// sessions and sessions that may hold locks.
     sessions: BTreeMap<SessionId, Arc<Session>>,
 }
 
@@ -73,7 +73,8 @@ impl Journal {
         journal
     }
 
-    /// Records that the entries up to `commit` took effect at an unknown time in the past.
+    /// Marks the log entries up to `commit` as replayed. They create no journal events, because the time at which they
+    /// took effect is unknown.
     pub(super) fn note_replay(&mut self, commit: Index) {
         self.replayed = self.replayed.max(commit);
     }
@@ -209,7 +210,8 @@ impl Journal {
         }
     }
 
-    /// Stores an event, unless its time is unknown or its subject is too long.
+    /// Stores an event. Drops it if `time` is `None`, or if its node name, service name and key together exceed
+    /// `SUBJECT_BYTES`.
     fn record(&mut self, time: Option<Duration>, event: Event) {
         let bytes = event.node.len() + event.service.len() + event.key.len();
         let Some(time) = time.filter(|_| bytes <= SUBJECT_BYTES) else { return };

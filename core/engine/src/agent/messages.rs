@@ -88,9 +88,11 @@ impl Agent {
         }
     }
 
-    /// Drops the leader's entries that do not fit on the disk, and returns whether all entries fit. If no entries
-    /// remain, the append message acts as a heartbeat. A new leader's no-op entry is always accepted, because that
-    /// leader cannot serve reads until the entry is committed.
+    /// Truncates the entries of an incoming append message to those that fit on the disk. Returns whether all of them
+    /// fit. If none fit, the message acts as a heartbeat.
+    ///
+    /// A new leader's no-op entry is exempt from the space limit, because the leader cannot serve reads until that
+    /// entry is committed.
     fn truncate_to_fit(&mut self, entries: &mut Vec<Entry>) -> bool {
         let log = self.raft.log();
         let fits = |entry: &&Entry| {
@@ -153,9 +155,8 @@ impl Agent {
         }
     }
 
-    /// Detects whether a message comes from a cloned server. The sender is a clone if the same server ID was recently
-    /// seen at a different address, and this function then returns that address. A sender is never a clone if the raft
-    /// configuration lists its address.
+    /// Detects a cloned server. If the server `id` recently sent a message from an address other than `address`,
+    /// returns that other address. Always returns `None` if the raft configuration lists the server at `address`.
     fn conflicting_address(&self, id: PeerId, address: SocketAddr) -> Option<SocketAddr> {
         if self.raft.address(id) == Some(address) {
             return None;

@@ -115,11 +115,11 @@ pub struct Agent {
     leader_disconnected: Option<Instant>,
     /// The time at which this server next announces its address.
     next_announcement: Instant,
-    /// The time of the next sweep, which works off part of the store's backlog.
+    /// The time of the next sweep. A sweep is one step of the store's background cleanup.
     next_sweep: Option<Instant>,
     view: Arc<View>,
-    /// Whether a sweep has removed rows from the store since the view was published. If so, only the published view
-    /// still keeps those rows in memory.
+    /// Whether background cleanup has removed rows from the store since the view was published. The view keeps those
+    /// rows in memory until it is replaced.
     has_swept: bool,
     dropped_messages: u64,
     /// Whether an input has been handled since the last batch was closed.
@@ -351,9 +351,10 @@ impl Agent {
         (self.calls.blocked_len(), self.calls.busy_len())
     }
 
-    /// Returns the operations that have completed since the last call. Each operation has a start time, unless it
-    /// completed instantly. The agent starts recording operations at the first call. From then on, call this method
-    /// after every batch.
+    /// Returns the operations that have completed since the last call, each with its start time. The start time is
+    /// `None` if the operation completed instantly.
+    ///
+    /// The first call to this method turns recording on. From then on, call it after every batch.
     pub fn drain_operations(&mut self) -> impl Iterator<Item = (Operation, Option<Instant>)> {
         self.calls.activity.drain()
     }
@@ -365,8 +366,11 @@ impl Agent {
         self.calls.awaits_writes() || !self.services.runner.is_empty()
     }
 
-    /// Returns whether recovery would detect the loss of this log write or of any earlier one. This becomes true
-    /// shortly after the write is durable. A driver may wait until then before it stops the agent.
+    /// Returns whether the log mark covers `write`. The log mark is a separate file that records the end of the log, so
+    /// recovery can detect the loss of any write up to that point.
+    ///
+    /// The mark is updated shortly after a write is durable. A driver may wait for the update before it stops the
+    /// agent.
     #[must_use]
     pub fn has_marked(&self, write: WriteSeq) -> bool {
         self.storage.has_marked(write)

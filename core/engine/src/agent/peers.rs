@@ -70,9 +70,9 @@ impl Peers {
         self.heard.get(&id).filter(|heard| now.since(heard.at) < window).and_then(|heard| heard.knows)
     }
 
-    /// Returns a different address that the same server has sent from within `window`, if there is one. A server that
-    /// has moved stops sending from its old address. A conflict therefore means that the sender at `address` runs on a
-    /// copy of the server's disk.
+    /// Returns the last observed address of the server `id` if it differs from `address` and was in use within
+    /// `window`. A server that has moved stops sending from its old address. Two active addresses therefore mean that
+    /// the sender at `address` runs on a copy of the server's disk.
     pub(super) fn conflicting_address(
         &self,
         now: Instant,

@@ -194,8 +194,8 @@ fn single_server_elects_itself_immediately_and_serves() {
     assert_eq!(lone.reply(id), Some(Ok(Response::Leader(Some("127.0.0.1:8300".parse().unwrap())))));
 }
 
-/// Anti-entropy first reads the catalog and then writes to it. The writes must follow without further input, even if
-/// the batch that did the reads produced no other work.
+/// Checks that anti-entropy goes on from reading the catalog to writing it without waiting for another input. This must
+/// hold even if the batch with the reads produced no other work.
 #[test]
 fn internal_calls_advance_without_another_input() {
     let mut lone = Lone::with(config::Local::default());
@@ -322,7 +322,8 @@ fn tombstones_are_reaped_after_their_ttl() {
     );
 }
 
-/// The forwarding peer has already chosen the query's wait time, including jitter, and gives up soon after that time.
+/// Checks that a server adds no jitter to the wait time of a forwarded query. The forwarding agent has already added
+/// jitter, and gives up soon after the wait time ends.
 #[test]
 fn forwarded_query_blocks_only_for_its_remaining_wait() {
     for (wait, least, most) in [(Duration::from_secs(40), 40_000, 40_000), (Duration::ZERO, 0, 0)] {
@@ -338,8 +339,8 @@ fn forwarded_query_blocks_only_for_its_remaining_wait() {
     }
 }
 
-/// The first registration must include the `serfHealth` check. Otherwise a node would stay in the catalog if its agent
-/// died before gossip reported the agent.
+/// Checks that an agent's first registration adds the `serfHealth` check to its node. Without that check, the node
+/// would stay in the catalog if the agent died before gossip announced its arrival.
 #[test]
 fn first_registration_of_an_agent_includes_the_serf_check() {
     let mut lone = Lone::new();

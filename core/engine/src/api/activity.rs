@@ -17,7 +17,8 @@ pub struct Activity {
     pub sees_all_health: bool,
     /// The most recent events, newest first.
     pub events: Vec<Event>,
-    /// The checks that are not passing. A check is included only if the server observed its last status change.
+    /// The checks that are not passing, each with the time of its last status change. A check is omitted if the server
+    /// did not observe that change.
     pub failing: Vec<FailingSince>,
 }
 

@@ -111,9 +111,11 @@ pub enum Request {
     },
     /// Reads all services with the given name, each with its own checks and the node's checks.
     ServicesNamed(String),
-    /// Applies the reloadable settings, except for the log level and the definitions in [`Redefine`](Self::Redefine).
-    /// The reply is `Done(false)` if a changed token had no effect because a stored token takes precedence. Not
-    /// available over HTTP.
+    /// Applies reloaded settings. The log level has its own request, and services and checks are reloaded with
+    /// [`Redefine`](Self::Redefine). Not available over HTTP.
+    ///
+    /// A token that the agent has stored takes precedence over a configured one. The reply is `Done(false)` if a
+    /// changed token was ignored for this reason.
     Reconfigure(Box<Reloadable>),
     /// Checks that the caller's token may obtain an [`auto_encrypt`](crate::auto_encrypt) certificate for the given
     /// node name. Not available over HTTP.
@@ -124,8 +126,8 @@ pub enum Request {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Reloadable {
-    /// The agent's tokens from the configuration. A token takes effect only if it differs from its previously
-    /// configured value. A reload therefore keeps a token that was set through the API.
+    /// The agent's tokens from the configuration. A reload applies only the tokens whose configured value has changed,
+    /// so an unchanged setting does not overwrite a token that was set through the API.
     pub tokens: Vec<(super::acl::AgentToken, String)>,
     /// The node's metadata.
     pub node_meta: BTreeMap<String, String>,
@@ -293,9 +295,9 @@ const SUCCESS_BEFORE_PASSING: &str = ":success-before-passing";
 const FAILURES_BEFORE_WARNING: &str = ":failures-before-warning";
 const FAILURES_BEFORE_CRITICAL: &str = ":failures-before-critical";
 
-/// A check definition stores its options as pseudo-headers, whose names start with a colon. The options therefore fit
-/// into the existing formats of messages and state files. If a build of Lictor does not know an option, the check fails
-/// instead of running with different behavior.
+/// Accessors for a check's options. The options are stored among the HTTP headers as pseudo-headers, whose names start
+/// with a colon, so the formats of messages and state files need no new fields. If a build of Lictor does not know an
+/// option, the check fails instead of running without the option.
 impl CheckDefinition {
     /// Returns the options that are stored in the pseudo-headers.
     #[must_use]

@@ -18,8 +18,8 @@ pub struct Request {
     pub request: super::Request,
     /// The limits on the age of the cached result.
     pub freshness: Freshness,
-    /// The target datacenter of the call. The agent moves this value from the call into this field, because the call
-    /// itself is never forwarded.
+    /// The datacenter to read from. The agent moves the call's `datacenter` here, because the agent serves a cached
+    /// read itself and never forwards the call.
     pub(crate) datacenter: Option<String>,
 }
 

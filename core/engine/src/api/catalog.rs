@@ -268,8 +268,8 @@ impl Check {
         }
     }
 
-    /// Returns the tags of the check's service. If `service` is given, its tags are used. This is needed because a
-    /// check omits the tags when a response also contains its service.
+    /// Returns the tags of the check's service, taken from `service` if it is given. Pass `service` if the response
+    /// contains both the check and its service, because the check then carries no copy of the tags.
     #[must_use]
     pub fn tags_of_service<'a>(&'a self, service: Option<&'a Service>) -> &'a [String] {
         let tags = service.filter(|_| !self.service_id.is_empty()).and_then(|service| service.tags.as_deref());

@@ -93,8 +93,8 @@ pub struct Inbox {
 pub struct Piece {
     /// The name of the node that the command runs on.
     pub node: String,
-    /// The chunk's sequence number. The numbering covers all of the command's chunks, including those written to the
-    /// store.
+    /// The chunk's sequence number. A command uses one sequence for all of its chunks, whether they are sent directly
+    /// or written to the store.
     pub number: u32,
     /// The output bytes. An empty chunk is a heartbeat, which shows that the command is still running.
     pub output: Bytes,

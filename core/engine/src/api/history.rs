@@ -94,8 +94,8 @@ pub enum Request {
         scope: Scope,
         /// The index to roll back to.
         to: Index,
-        /// An optional check-and-set index. The rollback applies only if no key in the scope has changed after this
-        /// index. The index must already exist. A value of 0 means that the scope must contain no keys.
+        /// An optional check-and-set index, which must not be ahead of the store. The rollback applies only if no key
+        /// in the scope has changed after this index. A value of 0 requires the scope to contain no keys.
         cas: Option<Index>,
     },
     /// Discards the earlier versions of keys. The response is `Done(false)` if the `cas` condition is not met.
@@ -275,8 +275,8 @@ impl Page {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Cursor {
-    /// The index of the last listed version. In a diff, this field holds the resolved value of `to` instead.
-    /// [`Request::At`] ignores this field.
+    /// The index at which the next page continues. In a list of versions, this is the index of the last version. In a
+    /// diff, it is the `to` index that the first page used. [`Request::At`] ignores this field.
     pub index: Index,
     /// The key of the last item.
     pub key: Key,
@@ -298,7 +298,7 @@ pub enum Answer {
     Prefixes(Vec<Prefix>),
     /// A page of versions.
     Versions {
-        /// The prefix that contains the scope and has history enabled.
+        /// The history-enabled prefix that contains the requested keys.
         prefix: Key,
         /// The oldest index at which the whole scope can be read.
         since: Index,

@@ -41,8 +41,8 @@ pub struct Ring {
     pub keys: BTreeMap<String, usize>,
     /// The number of nodes in the pool.
     pub nodes: usize,
-    /// The reason why the operation was rejected. It is set only if the rejection happened before any node was
-    /// contacted.
+    /// The reason why the operation was rejected before any node was contacted, or `None` if there was no such
+    /// rejection.
     pub refused: Option<String>,
     /// The error messages, by node name.
     pub errors: BTreeMap<String, String>,

@@ -175,8 +175,8 @@ impl Request {
         matches!(self.kind(), Kind::KeyChange)
     }
 
-    /// Removes the purely descriptive fields that protocol `version` cannot represent. Otherwise those fields would
-    /// cause the request to be rejected until all servers are upgraded.
+    /// Removes informational fields from the request if protocol `version` cannot represent them. A request with such
+    /// fields would be rejected until all servers are upgraded.
     pub(crate) fn fit(&mut self, version: Protocol) {
         match self {
             _ if version >= Protocol::V10 => {}

@@ -48,8 +48,8 @@ pub struct Call {
     pub datacenter: Option<String>,
     /// The caller's ACL token (`?token=` or `X-Consul-Token`). An empty token selects the agent's default token.
     ///
-    /// `None` also selects the default token, with one exception. In a request to the agent itself, `None` identifies
-    /// the agent's driver, which has all permissions.
+    /// `None` usually selects the default token too. In a request about the agent itself, however, `None` means that
+    /// the caller is the agent's driver, which has all permissions.
     pub token: Option<String>,
     /// The operation.
     pub request: Request,
@@ -399,15 +399,15 @@ pub enum Response {
     Changes(Read<Box<changes::Batch>>),
     /// The response to a read or a rollback in [`history::Request`].
     History(Box<Read<history::Answer>>),
-    /// The response to a [`snapshot::Request::Save`] from a local client. This variant is not serializable. It must
-    /// come last, because skipping it would otherwise shift the numbers of the later variants.
+    /// The response to a [`snapshot::Request::Save`] from a local client. Serde skips this variant, so it must come
+    /// last. In any other position, it would shift the encoded numbers of the variants after it.
     #[serde(skip)]
     Snapshot(Read<snapshot::Image>),
 }
 
-/// The row count threshold for a large response.
+/// The number of rows that makes a response count as large.
 pub const LONG: usize = 4096;
-/// The size threshold for a large response. It applies to the total size of the values, in bytes.
+/// The total size of the values, in bytes, that makes a response count as large.
 const LONG_BYTES: usize = 1 << 20;
 
 impl Response {

@@ -1,8 +1,8 @@
 //! The rarely used details of a service (weights and tagged addresses), and the binary encoding of services.
 //!
-//! Version 1 of the format has no fields for the details. A service without details is encoded exactly as in version 1.
-//! If a service has details, its `enable_tag_override` flag is encoded as one of two additional values, and the details
-//! follow the flag.
+//! Version 1 of the encoding has no fields for the details, so they are attached to the `enable_tag_override` flag. The
+//! flag is encoded as an enum with four variants. The first two match `false` and `true`, so a service without details
+//! is encoded exactly as in version 1. The other two also carry the details.
 
 use std::collections::BTreeMap;
 
@@ -62,8 +62,8 @@ impl ServiceDetails {
     }
 }
 
-/// The encoded form of `enable_tag_override` and the details. The first two variants encode like the `bool` in version
-/// 1 of the format.
+/// The combined encoding of a service's `enable_tag_override` flag and its optional details `D`. `Off` and `On` have
+/// the same encoding as the `bool` in version 1 of the format.
 #[derive(Serialize, Deserialize)]
 enum Flag<D> {
     Off,

@@ -42,15 +42,15 @@ pub enum Request {
     },
 }
 
-/// The bits of a conditional ID that hold its generation. The remaining bits hold the UUID variant.
+/// The mask for the `generation` index in the low 64 bits of a conditional restore's ID. The top two bits hold the UUID
+/// variant.
 const GENERATION_MASK: u64 = (1 << 62) - 1;
 
 /// Returns an ID for a conditional restore. Such a restore fails if another restore has completed after the index
-/// `generation`.
+/// `generation`. Ordinary writes do not make it fail.
 ///
-/// `generation` is the index returned by any earlier read. Ordinary writes do not affect the condition. The condition
-/// is part of the ID, so every step carries it, including delayed duplicates. Servers ignore the condition until
-/// protocol 10 is active.
+/// Pass the index of any earlier read as `generation`. The index is embedded in the ID, so every step of the restore
+/// carries it, even a delayed duplicate. Servers ignore the condition until protocol 10 is active.
 #[must_use]
 pub fn conditional_id(generation: Index, random: u64) -> Uuid {
     let bytes = Uuid::from_u64_pair(random, generation.0.min(GENERATION_MASK)).into_bytes();

@@ -8,7 +8,7 @@ use crate::api::{Error, Reply, Response};
 /// # Errors
 /// Fails with [`Error::AnswerTooLarge`] if the reply is too large.
 pub(crate) fn check(reply: &Reply) -> Result<(), Error> {
-    /// The maximum size of an entry, excluding its key and value.
+    /// An upper bound on the encoded size of a KV entry in bytes, excluding its key and value.
     const OVERHEAD: usize = 96;
     let size: usize = match reply {
         Ok(Response::KvEntries(read)) => {

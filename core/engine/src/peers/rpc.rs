@@ -55,9 +55,9 @@ pub enum Body {
     /// An announcement that a member sends when it has no contact with a leader. If the member's address has changed,
     /// the leader learns the new address from the envelope.
     Announce,
-    /// Tells the leader that a member has a new address. The sender has received a message from that member, and the
-    /// source address is not in the Raft configuration. If both the leader and the member have moved, they might never
-    /// find each other without this report.
+    /// Tells the leader that a member has a new address. A server sends this report when a member contacts it from an
+    /// address other than the one in the Raft configuration. Without the report, the leader and the member might never
+    /// find each other if both have moved.
     Moved {
         /// The member.
         id: PeerId,
@@ -168,8 +168,8 @@ pub struct OutputSource {
     pub node: String,
     /// The ID that the executing agent assigned to the command.
     pub run: RunId,
-    /// The number of the first chunk that is sent directly instead of through the raft log. Earlier chunks are in the
-    /// store.
+    /// The sequence number of the first output chunk that is sent directly to the collector. Earlier chunks went
+    /// through the raft log and are in the store.
     pub first: u32,
 }
 
@@ -239,15 +239,18 @@ pub struct Forward {
     /// A random number that identifies the sender's current run, from startup to shutdown. It distinguishes this call
     /// from calls made before a restart.
     pub origin: u64,
-    /// The term in which the sender believes the receiver to be the leader. The term is 0 if any server may answer the
-    /// call or pass it on to the leader. A server that restarts cannot lead the same term again, so the leader can
-    /// always recognize a delayed duplicate of this message.
-    pub term: Term,
-    /// The run ID of the receiver, or 0 if the sender does not know it. A run is one lifetime of an agent's process,
-    /// and the receiver uses the same ID as its own [`Forward::origin`].
+    /// The receiver's term as leader, as far as the sender knows. It is 0 if any server may answer the call or pass it
+    /// on to the leader.
     ///
-    /// The ID matters if the call is not idempotent and any server may handle it. The receiver executes such a call
-    /// only if the ID matches its current run, because it could not recognize a delayed duplicate after a restart.
+    /// The term lets the leader recognize a delayed duplicate of this message even after a restart, because a restarted
+    /// server never leads the same term again.
+    pub term: Term,
+    /// The receiver's run ID, or 0 if the sender does not know it. A run is one lifetime of an agent's process. The
+    /// receiver puts the same ID in [`Forward::origin`] when it forwards calls itself.
+    ///
+    /// The ID protects non-idempotent calls that any server may handle. After a restart, the receiver could not
+    /// recognize a delayed duplicate of such a call. It therefore executes the call only if the ID matches its current
+    /// run.
     pub run: u64,
     /// The call itself.
     pub call: Call,

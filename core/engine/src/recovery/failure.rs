@@ -11,8 +11,8 @@ use crate::state::snapshot::Damaged;
 const ADVICE: &str = "If the other servers are healthy, move the whole data directory away and let this server rejoin \
     and replicate their data. If this is the cluster's only server, restore it from a backup.";
 
-/// Returns recovery instructions for the operator. They explain how to make a server continue with the remainder of its
-/// log.
+/// Returns advice for the operator on how to start a server whose log may have lost its most recent entries. The advice
+/// depends on whether other servers replicate the log.
 fn go_on(has_peers: bool) -> &'static str {
     if has_peers {
         "If all servers have lost the end of their logs, recover from the server with the most recent log: list only \
@@ -62,7 +62,8 @@ pub enum Failure<E> {
          agent. {ADVICE}"
     )]
     NoLog,
-    /// The log is shorter than it once was, according to the log mark.
+    /// The log has lost its most recent entries. The loss is detected with the log mark, a separate file that records
+    /// how far the log once reached.
     #[error(
         "the raft log has lost its most recent entries: {} was {} bytes long and the log reached frame {}, but the \
          log now ends with frame {} (entry {} of term {}). Entries that this server acknowledged may be lost. Nothing \
@@ -104,7 +105,7 @@ pub enum Failure<E> {
 }
 
 impl<E> Failure<E> {
-    /// Returns whether the log ends too early. Segment files that follow the end prove that the log was once longer.
+    /// Returns whether the failure is a truncated log, detected because more segment files follow the log's last entry.
     pub(super) const fn is_early_end(&self) -> bool {
         matches!(self, Self::Corrupt(Corrupt { problem: Problem::EndsEarly { .. }, .. }))
     }

@@ -175,8 +175,10 @@ pub(crate) fn needed<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> Protoc
     entries.into_iter().map(version).max().unwrap_or_default()
 }
 
-/// Returns the version that an entry activates, if the entry is an upgrade to protocol 8 or 9. Later upgrades need no
-/// special case: each one is encoded in the version that it activates, so the function `needed` detects it.
+/// Returns the target version if `entry` is an upgrade to protocol 8 or 9. Both upgrades are encoded in version 8, so
+/// the entry must be decoded to tell them apart.
+///
+/// Later upgrades are encoded in their target version, so the function `needed` detects them without this special case.
 fn upgrade_in(entry: &Entry) -> Option<Protocol> {
     let Payload::Command(bytes) = &entry.payload else { return None };
     match (Command::version_of(bytes) == Protocol::V8).then(|| Command::decode(bytes, Protocol::NEWEST))? {
@@ -368,7 +370,8 @@ struct Rest {
     log: wal::Recovered,
     /// Segments that the log does not need.
     obsolete: Vec<u64>,
-    /// The error to report if the log has lost its tail. It is set if later segment files exist but contain only zeros.
+    /// The error to report for a log that has lost its tail. It is set if the readable part is followed by segment
+    /// files that contain only zeros.
     damage: Option<wal::Corrupt>,
 }
 

@@ -17,8 +17,9 @@ use crate::raft::{Configuration, Server};
 /// The maximum size of the file, which is far more than any real list of servers needs.
 const MAX_BYTES: usize = 1 << 20;
 
-/// The number of terms that a server skips when it continues with a log that has lost its tail. Each lost write may
-/// have started a new term, which may have had a leader. Skipping those terms ensures that no term has two leaders.
+/// The amount by which a server raises its term before it continues with a log that has lost its tail. The lost writes
+/// may have recorded later terms that already had leaders. Skipping past those terms ensures that no term has two
+/// leaders.
 const SKIPPED_TERMS: u64 = 1_000_000;
 
 /// Reads the file. Keeps at most one byte more than the limit, which is enough to detect a file that is too long.

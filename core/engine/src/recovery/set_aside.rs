@@ -90,9 +90,10 @@ pub fn set_log_aside<F: Files>(files: &mut F) -> Result<Recovered, F::Error> {
     Ok(recovered)
 }
 
-/// Returns whether an earlier attempt to set the log aside was interrupted. If so, the set-aside files are the tail of
-/// the current log. Otherwise they belong to an earlier log. An attempt renames the newest segments first and writes
-/// [`LOST_INFO`] last.
+/// Returns whether an earlier attempt to set the log aside (rename its files to `raft/lost-…`) was interrupted. An
+/// attempt renames the newest segments first and writes [`LOST_INFO`] last.
+///
+/// After an interruption, the renamed files are the tail of the current log. Otherwise they belong to an older log.
 fn was_interrupted(names: &FileNames) -> bool {
     let number = |name: &FileName| former_name(name).and_then(|former| wal::segment_number(&former));
     let first = names.set_aside.iter().filter_map(number).min();
@@ -133,8 +134,8 @@ pub(super) struct RestoredFiles<'a, F> {
 }
 
 impl<'a, F: Files> RestoredFiles<'a, F> {
-    /// Creates a view in which the `set_aside` files have their original names. The view renames nothing if the server
-    /// has started a new log. That is the case if a non-blank file already has one of the original names.
+    /// Creates a view in which the `set_aside` files have their original names. If a file with data already has one of
+    /// those names, the server has started a new log, and the view shows all files unchanged.
     fn new(files: &'a mut F, set_aside: Vec<FileName>) -> Result<Self, F::Error> {
         let with_former = |now: FileName| former_name(&now).map(|before| (now, before));
         let renamed: Vec<_> = set_aside.into_iter().filter_map(with_former).collect();

@@ -73,8 +73,8 @@ impl SnapshotScan {
         self.snapshot.as_ref().map(|snapshot| snapshot.meta.position)
     }
 
-    /// Returns the failure for a corrupt newest snapshot. The caller reports this failure if data would be lost without
-    /// that snapshot. Returns `None` if the newest snapshot is intact or there is no snapshot.
+    /// Returns a `SnapshotDamaged` failure if the newest snapshot is corrupt, and `None` if it is intact or there is no
+    /// snapshot. The caller reports the failure if data would be lost without that snapshot.
     pub(super) fn first_damaged<E>(&self) -> Option<Failure<E>> {
         let (position, problem) = self.damaged.first()?;
         Some(Failure::SnapshotDamaged { file: snapshot::file_name(*position), problem: problem.clone() })

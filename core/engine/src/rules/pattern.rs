@@ -15,8 +15,8 @@ use std::fmt::Write as _;
 
 use regex::bytes::{Regex, RegexBuilder};
 
-/// The maximum size of a compiled expression in bytes. An expression that is short enough for a user event can approach
-/// this limit only through nested repetitions.
+/// The maximum size of a compiled regular expression, in bytes. The filters of user events are short, so they can
+/// approach this limit only through nested repetitions.
 const MAX_COMPILED_BYTES: usize = 1 << 20;
 /// The maximum count of a repetition.
 const MAX_REPEATS: u32 = 1000;
@@ -70,7 +70,8 @@ fn build(written: &str) -> Option<Regex> {
     RegexBuilder::new(written).size_limit(MAX_COMPILED_BYTES).dfa_size_limit(MAX_COMPILED_BYTES).build().ok()
 }
 
-/// Translates an expression for the `regex` crate. `group` is the text that opens each capture group in the output.
+/// Translates an expression from Go's syntax to that of the `regex` crate. `group` is `(` to keep capture groups, or
+/// `(?:` to make them non-capturing.
 ///
 /// # Errors
 /// Fails if the expression is invalid in Go's syntax.

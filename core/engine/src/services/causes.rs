@@ -17,8 +17,8 @@ use super::registrations::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 use crate::api::catalog::Check;
 use crate::api::health::{CRITICAL, PASSING, SERF_CHECK_ID};
 
-/// The maximum length in bytes of an output line that a summary quotes in full. For a longer line, the summary keeps
-/// only the last clause, which follows the last `": "`.
+/// The length in bytes above which a check's output line is shortened in a summary. Only the text after the last `": "`
+/// is then kept.
 const CLAUSE_BYTES: usize = 60;
 
 /// The maximum length of a summary in bytes, excluding the ellipsis.
@@ -125,8 +125,8 @@ impl Cause {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Report {
-    /// The causes, ordered by severity. Within a severity, nodes come first. Services follow, starting with those that
-    /// have the fewest available instances.
+    /// The causes, most severe first. At equal severity, nodes come before services, and services with fewer available
+    /// instances come first.
     pub causes: Vec<Cause>,
     /// The affected services by name.
     pub services: BTreeMap<String, Affected>,

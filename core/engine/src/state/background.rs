@@ -134,8 +134,8 @@ impl TableRead {
         Outcome::Table(evaluation, fresh)
     }
 
-    /// Applies the request's filter and the reply size limit. The agent does this for every reply, but doing it here
-    /// first keeps the agent's thread from having to free the discarded rows.
+    /// Applies the request's filter and the reply size limit on the background thread. The agent's thread repeats both
+    /// steps for every reply, but then has no discarded rows to free.
     fn trim(&self, reply: &mut Reply) -> Result<(), Error> {
         if let (Some(refinement), Ok(response)) = (&self.refinement, &mut *reply) {
             refinement.filter(response)?;

@@ -39,8 +39,7 @@ pub struct View {
     /// The index of the log entry that contains `members`.
     members_index: Index,
     applied: Position,
-    /// The raft configuration as of the last applied entry. It is paired with the index of the configuration's own log
-    /// entry.
+    /// The raft configuration as of the last applied entry, with the log index at which that configuration was written.
     applied_members: (Index, Arc<Configuration>),
     is_leader: bool,
     /// The end of the leader's lease. Until then, the view may answer reads in the default consistency mode. See
@@ -66,8 +65,8 @@ pub(crate) struct AgentStatistics {
 }
 
 impl View {
-    /// Returns the index of the last change to any token, and the tokens that have rules for unknown resources. Such
-    /// rules are ignored.
+    /// Returns the tokens whose rules name unknown resources. Such rules are ignored. Also returns the index of the
+    /// last change to any token.
     pub fn misunderstood_tokens(&self) -> (Index, impl Iterator<Item = &Token>) {
         self.store.misunderstood_tokens()
     }
@@ -127,9 +126,12 @@ impl View {
 
     /// Answers a call from this view, or returns `None` if the call must go to the agent's thread.
     ///
-    /// A view answers status requests, requests for the agent's own information, and reads that do not block. Such a
-    /// read must use the stale consistency mode, or the default mode on a leader whose lease is valid. `now` must be
-    /// read from the clock after the call arrived. A call without a token uses the agent's default token.
+    /// A view answers status requests, requests for the agent's own information, and two kinds of non-blocking reads:
+    ///
+    /// - reads in the stale consistency mode;
+    /// - reads in the default mode, if this server is the leader and its lease is valid.
+    ///
+    /// `now` must be read from the clock after the call arrived. A call without a token uses the agent's default token.
     #[must_use]
     pub fn answer(&self, now: Instant, call: &Call) -> Option<Reply> {
         match &call.request {

@@ -49,9 +49,9 @@ impl Interest {
 /// stream's keys and prefixes.
 const STREAM_INTERESTS: usize = 16;
 
-/// The watch of a change stream. The watch covers the stream's selection with a bounded number of interests. Blocking
-/// therefore takes the same time and memory for any number of selectors. A stream that is woken spuriously finds
-/// nothing in the journal and blocks again.
+/// The keys, prefixes and topics that wake a blocked change stream. Their number is capped, so blocking takes the same
+/// time and memory for any number of selectors. The watch may therefore cover more than the stream selects. A stream
+/// that wakes needlessly finds nothing in the journal, and blocks again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StreamWatch {
     /// Distinct keys, prefixes and topics.

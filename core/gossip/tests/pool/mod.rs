@@ -323,8 +323,7 @@ impl Pool {
         self.machines.iter().filter_map(|(name, machine)| Some((name, machine.gossip.as_ref()?)))
     }
 
-    /// Returns whether all running machines agree on the membership. Each of them must see exactly the running machines
-    /// as alive.
+    /// Returns whether every running machine sees all running machines, and no others, as alive.
     pub(crate) fn agree(&self) -> bool {
         let up: Vec<&str> = self.up().map(|(name, _)| name.as_str()).collect();
         self.up().all(|(_, gossip)| {

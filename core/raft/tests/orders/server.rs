@@ -18,9 +18,9 @@ pub(crate) const LAST_TERM: Term = Term(5);
 /// The length of a *moment* in milliseconds. Time in the model advances in whole moments.
 pub(crate) const MOMENT_MS: u64 = 20;
 
-/// How far a leader's clock advances in one moment. Clocks may drift by five percent in either direction, and the model
-/// uses the worst case. The leader's clock is slow, which extends its lease. All other clocks are fast, which lets the
-/// followers vote early.
+/// How far a leader's clock advances in one moment (a time step of the model), in milliseconds. Clocks may drift by
+/// five percent in either direction, and the model uses the worst case. The leader's clock is slow, which extends its
+/// lease. All other clocks are fast, which lets the followers vote early.
 const SLOW_MOMENT_MS: u64 = 19;
 
 /// How far a non-leader's clock advances in one moment.
@@ -51,9 +51,9 @@ pub(crate) enum Input {
     Packet(u32),
     /// The oldest write in progress becomes durable.
     Persisted,
-    /// The server crashes, loses its writes in progress, and restarts. There is no separate input for a write that
-    /// becomes durable just before a crash. That case is equivalent to a completed write whose resulting messages are
-    /// lost.
+    /// The server crashes, loses its writes in progress, and restarts. A write could also reach the disk just before
+    /// the crash. The model covers that case as `Persisted` followed by `Crash`, with the resulting messages never
+    /// delivered.
     Crash,
     /// A client proposes a command.
     Propose,

@@ -36,8 +36,7 @@ pub struct Health {
 pub struct Backlog {
     capacity: usize,
     lines: VecDeque<String>,
-    /// The gap in the log that has not been reported yet. Holds the number of dropped records, and the times of the
-    /// first and the last dropped record.
+    /// The dropped records that the log does not mention yet, as `(count, time of the first, time of the last)`.
     gap: Option<(u64, SystemTime, SystemTime)>,
     /// The number of lines in the write in progress, and the time at which the write started.
     writing: Option<(usize, Instant)>,

@@ -107,8 +107,8 @@ pub struct Entry {
     secret: String,
     caller: Option<Lookup>,
     objects: Vec<Object>,
-    /// The accessor lookups for the tokens that a legacy ACL request names. The legacy API identifies tokens by their
-    /// secrets.
+    /// The lookups that find the accessor (public ID) of each token in a legacy ACL request. Such a request identifies
+    /// tokens by their secrets, which must not be logged.
     tokens: Vec<Lookup>,
     outcome: Option<Outcome>,
     status: Option<StatusCode>,

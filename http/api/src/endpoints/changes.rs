@@ -105,7 +105,8 @@ fn shape(form: &Form<'_>) -> Result<Shape, Refusal> {
     }
 }
 
-/// Returns the position to resume from. A browser reconnects with its original URL, so `Last-Event-ID` takes precedence.
+/// Returns the position at which the stream resumes. The `Last-Event-ID` header overrides `?cursor` and `?index`,
+/// because a reconnecting browser repeats its original URL with the old position.
 fn position(form: &Form<'_>, index: Index) -> Result<Option<Position>, Refusal> {
     let header = form.headers.get("last-event-id").map(HeaderValue::as_bytes).filter(|id| !id.is_empty());
     match header.map(String::from_utf8_lossy).or_else(|| form.params.text("cursor")) {
@@ -164,7 +165,8 @@ pub(crate) fn failure(error: &Error, shape: Shape) -> Bytes {
     out.into()
 }
 
-/// Appends one event. Server-sent events have no name, so that a browser passes all of them to `onmessage`.
+/// Appends one event to `out`, as a JSON line or a server-sent event. A server-sent event is written without an
+/// `event:` name, because browsers pass unnamed events to `onmessage`.
 fn write(out: &mut Vec<u8>, event: &ChangeEventJson<'_>, shape: Shape) {
     let is_sse = shape == Shape::EventStream;
     if is_sse {

@@ -120,8 +120,8 @@ fn scope(form: Form<'_>) -> Result<Scope, Refusal> {
     kv::require_key(form).map(|()| Scope::Key(name))
 }
 
-/// Returns whether a flag is present. Fails if the flag has a value such as `false`, because treating that flag as set
-/// would do more than the caller intended.
+/// Returns whether the query has the flag `name`. Rejects a value such as `false`. Otherwise `?delete=false`, for
+/// example, would enable deletion against the caller's intent.
 fn flag(form: Form<'_>, name: &str) -> Result<bool, Refusal> {
     match form.params.first(name) {
         Some(value) if !matches!(value, b"" | b"1") && !value.eq_ignore_ascii_case(b"true") => {
@@ -175,7 +175,8 @@ fn confirm_purge(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
     Some(response::confirm(response::json(done, target), "purge"))
 }
 
-/// Extracts the metadata, the entries and the next cursor from a reply. The reply belongs to a read with `?at`.
+/// Extracts the metadata, the entries and the next page's cursor from the reply to an `?at` read. Returns `None` for
+/// any other reply.
 fn entries_of(reply: &Reply) -> Option<(&ReadMeta, &Entries, Option<&Cursor>)> {
     let Ok(Response::History(read)) = reply else { return None };
     let Answer::Entries { entries, next } = &read.value else { return None };

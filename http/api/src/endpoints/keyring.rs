@@ -10,7 +10,8 @@ use crate::form::{Form, Parsing, Shape};
 use crate::response::{self, Refusal};
 use crate::types::KeyringJson;
 
-/// The error message for a keyring change with an unknown outcome. It is used if the server did not report a result.
+/// The error message for a keyring change if contact with the server was lost. The change may or may not have been
+/// applied.
 const OUTCOME_UNKNOWN: &str = "rpc error: lost contact with the server; the keyring change may or may not have taken \
                                place: repeat the command";
 

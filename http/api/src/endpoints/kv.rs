@@ -140,8 +140,8 @@ pub(crate) fn entries(read: &Read<Entries>, target: Target<'_>) -> HttpResponse 
     }
 }
 
-/// Returns an empty list if a key listing of the root prefix finds no keys. For any other prefix, an empty listing
-/// yields status 404.
+/// Responds with an empty list if a key listing found no keys. Only listings of the root prefix use this function. For
+/// other prefixes, an empty listing yields status 404.
 fn root_keys(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
     let empty = |meta| response::read(meta, &[(); 0], target);
     match reply {

@@ -54,8 +54,8 @@ pub(crate) fn mesh_configuration(form: Form<'_>) -> Parsing {
     mesh_instances(form)
 }
 
-/// Parses a request for the mesh instances of a service. The result is always an empty list, but the request blocks in
-/// the same way as a request for all instances.
+/// Parses a request for a service's mesh instances. The result is always an empty list. A blocking query still waits
+/// for the service to change, like a query for its ordinary instances.
 pub(crate) fn mesh_instances(form: Form<'_>) -> Parsing {
     let (name, read) = service_and_options(form)?;
     form.call(Request::Service { name, tag: None, filter: Filter::default(), read }, EMPTY_LIST)

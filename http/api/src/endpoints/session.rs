@@ -74,8 +74,10 @@ fn new_session(body: &Bytes) -> Result<NewSession, Refusal> {
     Ok(NewSession { ttl: self::ttl(ttl)?, ..new_session })
 }
 
-/// Parses the checks that a session depends on. `None` selects the default check. Later Consul releases list node
-/// checks and service checks separately.
+/// Parses the checks that a session depends on. Returns two values:
+///
+/// - All check IDs, or `None` to use the default check.
+/// - Separate lists of node checks and service checks, as in later Consul releases, or `None` if one list is enough.
 fn checks(fields: &Fields<'_>) -> (Option<Vec<String>>, Option<CheckLists>) {
     let (mut older, node) = (fields.check_ids("Checks"), fields.check_ids("NodeChecks"));
     let service = fields.objects("ServiceChecks", |check| check.check_id("ID"));

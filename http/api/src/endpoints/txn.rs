@@ -37,7 +37,8 @@ pub(crate) fn apply(form: Form<'_>) -> Parsing {
     form.call(request, Shape::Json)
 }
 
-/// Decodes the operations in a body. As in Consul, all KV values are validated first.
+/// Decodes a transaction's operations from the request body. As in Consul, all KV values are validated before any other
+/// field.
 fn ops(body: &Value) -> Result<Vec<Op>, String> {
     let Value::Array(raw) = body else { return Err(format!("unexpected raw type: {}", as_flag(body))) };
     let values = raw.iter().map(value_of).collect::<Result<Vec<Bytes>, String>>()?;

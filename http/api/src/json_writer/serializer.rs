@@ -37,7 +37,8 @@ impl<W: io::Write, F: Formatter> Serializer<W, F> {
         })
     }
 
-    /// Writes a value that is not valid as a map key. Fails if the serializer is currently writing a key.
+    /// Writes a JSON value by calling `write`. Fails if a map key is expected, because only strings and integers can be
+    /// keys.
     #[inline]
     fn value(&mut self, write: impl FnOnce(&mut F, &mut W) -> io::Result<()>) -> Result<()> {
         if self.is_key { Err(Error::custom("a key must be a string or an integer")) } else { self.put(write) }

@@ -230,6 +230,6 @@ impl ServiceHealth {
 /// Serializes stored service instances as a JSON object keyed by ID.
 pub(crate) struct ServicesByIdJson<'a>(pub(crate) &'a [Arc<stored::Service>]);
 
-/// Serializes stored checks as a JSON list. The second field is the service instance that the checks belong to. The
-/// instance supplies `ServiceTags`.
+/// A list of stored checks that serializes as JSON. The optional second field is the checks' service instance, whose
+/// tags are written as `ServiceTags`.
 pub(crate) struct ChecksJson<'a>(pub(crate) &'a [Arc<stored::Check>], pub(crate) Option<&'a stored::Service>);

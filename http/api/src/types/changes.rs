@@ -37,7 +37,7 @@ object! {
         "Reason" [skip_serializing_if = "Omit::is_empty"] reason: String => &'a str,
         /// Whether this change may combine several writes. If so, the states between those writes are skipped.
         "Merged" [skip_serializing_if = "Omit::is_empty"] merged: bool,
-        /// Whether the unit continues in the next event.
+        /// Whether this state, reset or change is incomplete and continues in the next event.
         "More" [skip_serializing_if = "Omit::is_empty"] more: bool,
         /// The keys that were created or changed.
         "Keys" [skip_serializing_if = "Vec::is_empty"] keys: Vec<Entry> => Vec<EntryJson<'a>>,
@@ -60,9 +60,9 @@ impl ChangeEvent {
     pub const STATE: &'static str = "state";
     /// The event type for a full state that replaces all of the client's data.
     pub const RESET: &'static str = "reset";
-    /// The event type for the changes since the previous unit.
+    /// The event type for an incremental change to the client's current state.
     pub const CHANGE: &'static str = "change";
-    /// The event type that continues a unit.
+    /// The event type for a continuation. It follows an event that has `More` set.
     pub const PART: &'static str = "part";
     /// The event type that only advances the cursor.
     pub const HEARTBEAT: &'static str = "heartbeat";

@@ -1,4 +1,5 @@
-//! The JSON types for the direct delivery of remote execution output. Consul does not have these objects.
+//! The JSON types for remote execution output that nodes send directly to an agent, bypassing the KV store. Consul does
+//! not have these objects.
 
 use bytes::Bytes;
 

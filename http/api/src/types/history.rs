@@ -31,7 +31,7 @@ object! {
 object! {
     /// A page of the versions of a key, or of the keys under a prefix.
     KeyHistory / KeyHistoryJson<'a> {
-        /// The prefix that contains the keys and has history enabled.
+        /// The history-enabled prefix that covers the requested keys.
         "Prefix" prefix: String => Cow<'a, str>,
         /// The oldest index at which all requested keys can be read.
         "Since" since: u64,
@@ -64,8 +64,8 @@ object! {
     KeyDiff / KeyDiffJson<'a> {
         /// The index of the first state.
         "From" from: u64,
-        /// The index of the second state. If `?to` was absent, this is the current index, which a rollback can use as
-        /// `?cas`.
+        /// The index at which the diff ends. It defaults to the current index if the request has no `?to`. In that
+        /// case, a client can pass it as `?cas` in a rollback.
         "To" to: u64,
         /// The keys whose existence, value or flags differ, in byte order.
         "Differences" differences: Vec<KeyDifference> => Vec<KeyDifferenceJson<'a>>,
@@ -90,7 +90,7 @@ object! {
     /// The outcome of a rollback.
     #[must_use = "check the outcome, because the condition of the rollback may have failed"]
     RollbackOutcome / RollbackOutcomeJson<'a> {
-        /// Whether the rollback was applied. If its condition failed, nothing was changed.
+        /// Whether the rollback was applied. `false` means that the `?cas` condition failed and nothing was changed.
         "Applied" applied: bool,
         /// The index of the rollback.
         "Index" index: u64,

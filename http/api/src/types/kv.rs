@@ -63,8 +63,8 @@ pub struct EntryWithTtl {
     /// The TTL from the key's last write, such as `1m30s`. `None` if the key does not expire.
     #[serde(rename = "TTL", default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<String>,
-    /// The earliest time at which the key can expire, in RFC 3339 format. The leader that accepted the write computed
-    /// this time from its wall clock. The key is normally deleted later than this time, by 5% of the TTL.
+    /// The earliest time at which the key can expire, in RFC 3339 format. The time is based on the leader's wall clock
+    /// at the time of the write. Deletion normally follows after a further 5% of the TTL.
     #[serde(rename = "ExpiresAfter", default, skip_serializing_if = "Option::is_none")]
     pub expires_after: Option<String>,
 }
@@ -145,7 +145,8 @@ impl TxnOutcome {
         self.errors.is_empty()
     }
 
-    /// Returns the key-value entries among the results. Only entries that were read have a value.
+    /// Returns the key-value entries among the results. An entry includes its value only if it comes from a read
+    /// operation.
     pub fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.results.iter().filter_map(|result| result.kv.as_ref())
     }

@@ -11,10 +11,11 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::borrowed::Text;
 
-/// Declares an owned type and, after a slash, its borrowed counterpart.
+/// Declares the two Rust types of a JSON object. For example, `Entry / EntryJson` declares the owned type `Entry` and
+/// the borrowed type `EntryJson`.
 ///
 /// A field is written as `"JsonName" name: Owned => Borrowed`. Without the arrow, both types use `Owned`. Serde options
-/// in brackets after the JSON name apply to both types.
+/// may follow the JSON name in brackets, and apply to both types.
 macro_rules! object {
     (
         $(#[$meta:meta])*

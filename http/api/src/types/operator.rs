@@ -71,7 +71,8 @@ object! {
         "FailureTolerance" failure_tolerance: usize,
         /// The servers.
         "Servers" servers: Vec<ServerHealth> => Vec<ServerHealthJson<'a>>,
-        /// The state of writes. Absent if writes work normally. Consul does not have this field.
+        /// A warning that writes are at risk or failing. Absent if writes work normally. Consul does not have this
+        /// field.
         "Writes" [skip_serializing_if = "Omit::is_empty"] writes: Option<Writes>,
         /// The reason why writes fail. Consul does not have this field.
         "WriteFailure" [skip_serializing_if = "Omit::is_empty"] write_failure: Option<String>,
@@ -117,7 +118,7 @@ object! {
         "WAN" wan: bool,
         /// The datacenter.
         "Datacenter" datacenter: String => &'a str,
-        /// The errors of the nodes that did not report their keys. The map is indexed by node name.
+        /// An error message for each node that did not report its encryption keys, by node name.
         "Messages" [skip_serializing_if = "Omit::is_empty"]
         messages: BTreeMap<String, String> => &'a BTreeMap<String, String>,
         /// The number of nodes that have each key.

@@ -31,11 +31,11 @@ pub(super) struct Connection {
     buffer: BytesMut,
     /// The number of bytes at the start of `buffer` that have already been scanned. They contain no line feed.
     scanned: usize,
-    /// The size of the incomplete update so far, in bytes, summed over its events.
+    /// The number of bytes received so far for the current update, which may span several events.
     partial_bytes: usize,
     max_silence: Duration,
-    /// The time at which the connection started waiting for the next chunk. Storing the time here ensures that dropping
-    /// the future does not reset the timeout.
+    /// The time at which the connection started waiting for the next chunk. It is stored here so that the timeout keeps
+    /// running if the caller cancels a read and starts another.
     waiting_since: Option<Duration>,
 }
 

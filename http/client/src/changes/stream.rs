@@ -92,7 +92,7 @@ impl ChangeStream {
         }
     }
 
-    /// Handles an event. Returns the finished update if the event is the last one of an update.
+    /// Handles one event from the stream. If the event completes an update, returns that update.
     fn handle(&mut self, mut event: ChangeEvent) -> Result<Option<Update>> {
         let mut partial = match (event.kind.as_str(), self.partial.take()) {
             (ChangeEvent::STATE, _) => PartialUpdate::new(UpdateKind::State),

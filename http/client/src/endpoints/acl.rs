@@ -173,7 +173,7 @@ sparse! {
         "Local" local: Option<bool>,
         /// The auth method that created the token, if the token comes from a login.
         "AuthMethod" auth_method: Option<String>,
-        /// Whether the token is a legacy token, which stores its own rules. Set in token lists.
+        /// Whether this is a legacy token, which stores its own rules. The agent sets this field when it lists tokens.
         "Legacy" legacy: Option<bool>,
         /// The creation time of a token, in RFC 3339 format.
         "CreateTime" create_time: Option<String>,
@@ -229,7 +229,7 @@ impl Record {
 }
 
 sparse! {
-    /// A reference to a policy or role. A request needs only one of the fields.
+    /// A reference to a policy or role. In a request, either the ID or the name is enough.
     Link {
         /// The ID.
         "ID" id: String,

@@ -75,7 +75,8 @@ impl Kv<'_> {
         self.0.query_with(format!("kv/{prefix}"), Page::decode).param("recurse", "").param("limit", limit)
     }
 
-    /// Reads the first page of the result of [`keys`](Self::keys). Paging works as for [`list_page`](Self::list_page).
+    /// Lists keys like [`keys`](Self::keys), but returns only the first page. See [`list_page`](Self::list_page) for
+    /// how to read further pages.
     pub fn keys_page(self, prefix: &str, separator: &str, limit: u32) -> Query<Page<String>> {
         self.keys(prefix, separator).param("limit", limit).decoded_by(Page::decode)
     }
@@ -170,7 +171,7 @@ impl Put {
     }
 
     /// Makes the key expire after `ttl`, unless the key is written again first. The TTL must be between 1 second and
-    /// 365 days. The key never expires early. It normally expires late, by 5% of the TTL.
+    /// 365 days. The key never expires early, and is normally deleted after 105% of the TTL.
     ///
     /// Consul and older agents would ignore the TTL and store the key permanently. The client therefore first sends a
     /// read to find out whether the agent supports TTLs. If not, the request fails with [`Error::Unsupported`] and

@@ -30,13 +30,14 @@ pub enum LockError {
         /// The cause.
         error: Error,
     },
-    /// The key is not used for this kind of lock, according to its flags.
+    /// The key is already used for something else: its flags do not match this kind of lock.
     #[error("Existing key does not match {0} use")]
     Conflict(LockKind),
-    /// The contender could not acquire its own key under the semaphore's prefix.
+    /// The client could not acquire its contender key. Each client that competes for a semaphore needs such a key under
+    /// the semaphore's prefix.
     #[error("failed to make contender entry")]
     NoContender,
-    /// The limit in the semaphore's record differs from this contender's limit.
+    /// The semaphore already exists, and its stored holder limit differs from the limit that this client requested.
     #[error("semaphore limit conflict (lock: {theirs}, local: {ours})")]
     Limit {
         /// The limit in the record.
@@ -50,7 +51,7 @@ pub enum LockError {
     /// The semaphore's record is invalid.
     #[error("lock decoding failed: {0}")]
     Decoding(String),
-    /// The keys cannot be removed, because they are held or have just changed.
+    /// The lock or semaphore cannot be cleaned up, because it is held or its keys have just changed.
     #[error("{} in use", match .0 { LockKind::Lock => "Lock", LockKind::Semaphore => "Semaphore" })]
     InUse(LockKind),
     /// The executor dropped the guard's background task, so the lock is freed only when its session ends.

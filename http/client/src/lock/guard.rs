@@ -32,7 +32,7 @@ pub struct Sequencer {
     pub index: u64,
 }
 
-/// The operations of a lock or semaphore that the guard's background task uses.
+/// The common interface of locks and semaphores. The guard's background task uses it to watch and release them.
 pub(super) trait Holdable: Send + Sync + 'static {
     fn holds(&self, session: &str, index: u64) -> impl Future<Output = Result<(bool, u64), Error>> + Send;
 
@@ -54,7 +54,7 @@ pub struct Guard {
     expiry: Expiry,
     /// A future that completes when the lock is lost. The background task signals the loss by dropping the sender.
     lost: Shared<oneshot::Receiver<()>>,
-    /// Dropping this sender tells the task to release the lock.
+    /// The sender that keeps the lock held. When it is dropped, the background task releases the lock.
     keep: oneshot::Sender<()>,
     released: oneshot::Receiver<Result<(), LockError>>,
 }

@@ -46,8 +46,9 @@ pub use options::LockOptions;
 pub use semaphore::{SEMAPHORE_FLAGS, Semaphore};
 pub use tenure::Tenure;
 
-/// The name of the main key under a prefix. This key holds either a semaphore's record or the lock of `lictor lock`.
-/// Locks and semaphores use the same name, so that a conflict between them is detected.
+/// The name of the coordination key under a prefix. A semaphore stores its list of holders in this key, and
+/// `lictor lock` uses the key as its lock. Sharing the name lets clients detect that a lock and a semaphore use the
+/// same prefix.
 pub const KEY: &str = ".lock";
 
 /// Joins a prefix and a name with a slash, and drops empty segments. `lictor lock PREFIX` locks the key

@@ -151,7 +151,8 @@ impl Lock {
         Ok((read.value, read.index))
     }
 
-    /// Returns the fencing token if a quorum confirms that the session holds the lock.
+    /// Uses a consistent read to confirm that `session` holds the lock. Returns the fencing token, or `None` if the
+    /// session is not the holder.
     async fn confirm(&self, session: &str) -> Result<Option<Sequencer>, LockError> {
         let entry = self.client.kv().get(&self.key).consistent().await.map_err(LockError::reading(LockKind::Lock))?;
         Ok(entry.filter(|entry| entry.is_held_by(session)).map(|entry| Sequencer {

@@ -12,9 +12,9 @@ pub(super) const PAUSE: Duration = Duration::from_secs(1);
 /// The request timeout, not counting the wait time of a blocking query. The timeout is longer than the time that an
 /// agent waits for a leader.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// The wait time of a contender's blocking query.
+/// How long each blocking query may wait while the client is trying to acquire the lock.
 const ACQUIRE_WAIT: Duration = Duration::from_secs(15);
-/// The wait time of a holder's blocking query.
+/// How long each blocking query may wait while the client holds the lock.
 const HOLD_WAIT: Duration = Duration::from_secs(60);
 
 /// The settings of a lock or semaphore.
@@ -72,12 +72,13 @@ pub(super) fn lock_client(client: &Client) -> Client {
     client.clone().with_timeout(Some(TIMEOUT))
 }
 
-/// Configures a contender's read to block on `index`.
+/// Configures `query` for a client that is waiting for the lock. The query blocks until the data changes after `index`.
 pub(super) fn while_waiting<T>(query: Query<T>, index: u64) -> Query<T> {
     query.consistency(Consistency::Default).after(index).wait(ACQUIRE_WAIT)
 }
 
-/// Configures a holder's read. The read blocks on `index`, and a quorum must confirm its result.
+/// Configures `query` for a client that holds the lock. The query is a consistent read, and blocks until the data
+/// changes after `index`.
 pub(super) fn while_holding<T>(query: Query<T>, index: u64) -> Query<T> {
     query.consistent().after(index).wait(HOLD_WAIT)
 }

@@ -170,7 +170,8 @@ impl Semaphore {
         Ok((self.live_record(&read.value)?, read.index))
     }
 
-    /// Finds the record among the entries, and drops the holders that have no contender key.
+    /// Decodes the semaphore's record from `entries`. Omits each holder whose session no longer locks a key in
+    /// `entries`.
     fn live_record(&self, entries: &[Entry]) -> Result<LiveRecord, LockError> {
         let key = self.key(KEY);
         let Some(entry) = entries.iter().find(|entry| entry.key == key) else {
@@ -214,7 +215,8 @@ impl Semaphore {
         }
     }
 
-    /// Makes one attempt to become a holder, and sets the index for the next attempt.
+    /// Makes one attempt to acquire a slot, and returns whether it succeeded. Updates `index`, on which the next
+    /// attempt's read will block.
     async fn attempt(&self, session: &str, index: &mut u64) -> Result<bool, LockError> {
         let (mut record, read_at) = self.read(*index).await?;
         if record.limit != self.limit {

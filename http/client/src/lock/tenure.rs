@@ -1,5 +1,5 @@
-//! The lifecycle of a contender's session: creation, renewal, detecting a lost lock, and destruction. Locks and
-//! semaphores both use it.
+//! Manages the session behind a lock or semaphore. This module creates, renews and destroys the session, and detects
+//! when the lock is lost.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,7 +23,7 @@ const RETRY_FRACTION: u32 = 4;
 #[derive(Debug)]
 pub struct Tenure {
     lease: Lease,
-    /// The index that the last read of the keys returned.
+    /// The index on which the next blocking query waits. It comes from the last read of the lock's keys.
     seen: u64,
     retries: Retries,
 }
@@ -66,10 +66,11 @@ impl Tenure {
         self.lease.expiry.clone()
     }
 
-    /// Renews the session until the lock is lost or may be lost. This method is cancel safe.
+    /// Waits until the lock is lost or may be lost, and renews the session meanwhile. This method is cancel safe.
     ///
-    /// `holds` must run a blocking query on the given index. `holds` returns whether the session holds the lock,
-    /// together with the new index. `is_transient` decides which errors from `holds` are retried.
+    /// The `holds` callback receives an index and must run a blocking query on it. The callback returns whether the
+    /// session still has the lock, together with the new index. `is_transient` decides which of the callback's errors
+    /// are retried.
     pub async fn lost<E, F>(&mut self, holds: impl Fn(u64) -> F, is_transient: impl Fn(&E) -> bool)
     where
         F: Future<Output = Result<(bool, u64), E>>,
@@ -121,8 +122,8 @@ struct Lease {
     client: Client,
     id: String,
     ttl: Duration,
-    /// The earliest possible expiry, which is one TTL after the last successful renewal was sent. The session cannot
-    /// expire earlier, because the servers restarted the TTL only after the renewal was sent.
+    /// The earliest time at which the session can expire: the send time of the last successful renewal, plus the TTL.
+    /// This is a safe bound, because the servers restart the TTL only after they receive a renewal.
     expiry: Expiry,
     /// The time of the next renewal.
     due: Duration,

@@ -28,7 +28,7 @@ fn held_by(session: Option<&str>) -> Step {
     ("GET", ok(7, json!([entry("l", LOCK_FLAGS, "", session)]).to_string()))
 }
 
-/// Returns the steps of an uncontended acquisition, followed by `more`.
+/// Returns a script in which the client acquires a free lock. The steps in `more` are appended to the script.
 fn acquired(more: impl IntoIterator<Item = Step>) -> Vec<Step> {
     [created(), held_by(None), ("acquire=me", ok(0, "true")), held_by(Some("me"))].into_iter().chain(more).collect()
 }

@@ -32,8 +32,7 @@ pub(crate) fn status(status: u16, index: u64, body: &str) -> Reply {
 
 #[derive(Default)]
 struct State {
-    /// The unused replies. Each reply is paired with a substring, and matches a request whose request line contains
-    /// that substring.
+    /// The unused replies, each with a pattern. A reply matches if the request line contains its pattern.
     replies: VecDeque<(&'static str, Reply)>,
     /// The recorded requests, each formatted as `<seconds> <method> <target> <body>`.
     log: Vec<String>,

@@ -61,7 +61,7 @@ pub(crate) async fn serve(
     Ok(response)
 }
 
-/// Makes the stream's next call. Returns the encoded events and the updated stream.
+/// Fetches the next batch of changes from the agent. Returns the encoded events and the updated stream.
 async fn next_events(
     mut changes: ChangeStream,
     call: &Backend,

@@ -110,7 +110,8 @@ pub(super) async fn start(mut exchange: Exchange<'_>, jobs: &Jobs) -> Result<Htt
     Ok(response::lines(lines))
 }
 
-/// Returns the final lines of a stream that is closed because the client's token has lost its permission.
+/// Returns the JSON lines that report a job as failed. They end the response if the client's token loses its
+/// permission.
 fn last_lines(error: &Error) -> Bytes {
     let failed = EventWriter::default().write(&CoordinatorEvent::Failed(error.to_string()));
     failed
@@ -169,7 +170,7 @@ fn answer_of(reply: Reply) -> Answer {
 mod tests {
     use super::*;
 
-    /// `lictor exec` classifies errors in the same way, based on the HTTP status.
+    /// Checks which errors count as transient. The classification is based on the HTTP status, as in `lictor exec`.
     #[test]
     fn transient_errors_are_retried() {
         let is_transient = |error| answer_of(Err(error)).unwrap_err().is_transient;

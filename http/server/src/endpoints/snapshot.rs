@@ -144,7 +144,8 @@ impl Drop for AbortOnDrop {
     }
 }
 
-/// Returns a current log index. The index is at least as high as that of the last restore.
+/// Reads a log index that is at or after the last restore. A conditional restore uses this index to detect whether
+/// another restore has completed in the meantime.
 async fn current_generation(template: &Call, call: &Backend) -> Result<Index, Error> {
     // This read requires no permission.
     let request = session::Request::Info { id: Uuid::nil().to_string(), read: ReadOptions::default() }.into();

@@ -257,7 +257,8 @@ struct Found {
     service: Option<Arc<Service>>,
 }
 
-/// Reads a target from the leader. Fails if the target does not exist, or if another running agent owns it.
+/// Reads the target node or service instance from the leader. Fails if the target does not exist, or if another running
+/// agent owns it.
 async fn find(visitor: Visitor<'_>, target: &Target) -> Result<Found, Failure> {
     let node = catalog::Request::Node { name: target.node.clone(), read: ReadOptions::default() };
     let checks = health::Request::Node { name: target.node.clone(), read: ReadOptions::default() };

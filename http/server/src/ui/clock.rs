@@ -17,8 +17,8 @@ use crate::backend::Backend;
 /// The sampling interval.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// The maximum sampling gap for exact times. If the gap since the previous sample is longer, the time of a new index is
-/// only an upper bound.
+/// The longest gap between two samples that still yields an exact time. After a longer gap, the clock knows only an
+/// upper bound for when a new index was reached.
 const LONGEST_GAP: Duration = Duration::from_secs(5);
 
 /// The maximum number of samples. When it is reached, old samples are merged.
@@ -133,8 +133,8 @@ impl Samples {
     }
 }
 
-/// Returns the index of the latest change to keys, the catalog or sessions. To get the index, this function makes reads
-/// that match nothing, because such reads need no permission.
+/// Returns the index of the latest change to keys, the catalog or sessions. The index comes from the metadata of three
+/// reads. These reads deliberately match nothing, so they need no permission.
 async fn newest_index(call: &Backend) -> Option<Index> {
     let read = ReadOptions::default;
     let requests: [Request; 3] = [

@@ -170,8 +170,9 @@ pub(super) fn for_draft(place: &Place, draft: &Draft) -> Markup {
     html! { (draft.notice(&html! { "someone else has changed this key." })) (editor.render(&html! {}, "Save")) }
 }
 
-/// Renders an edit conflict as a diff between the stored value and the draft. After a conflict, only this form has the
-/// current modify index. The user therefore cannot overwrite the stored value without seeing it.
+/// Renders an edit conflict: a diff between the stored value and the draft, followed by the editor form. This is the
+/// only place where a draft gets the key's new modify index. The user therefore cannot overwrite the stored value
+/// without seeing it.
 fn conflict(place: &Place, entry: Option<&Entry>, draft: &Draft) -> Markup {
     let (index, flags) = entry.map_or((Index(0), draft.edit.flags), |entry| (entry.modify_index, entry.flags));
     let edit = Edit { flags, index, ..draft.edit.clone() };

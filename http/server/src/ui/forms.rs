@@ -22,8 +22,8 @@ const MAX_FIELDS: usize = 4096;
 pub(super) enum Submitted {
     /// The change was applied. The page at this URL shows the confirmation.
     Done(String),
-    /// The response shows one-time content, which has no URL. The content is a draft, a preview, or the secret of a new
-    /// token.
+    /// Content that is shown directly instead of through a redirect, because it has no URL. The content is a draft, a
+    /// preview, or the secret of a new token.
     Shown(Content),
     Failed(Flash),
 }
@@ -97,8 +97,8 @@ pub(super) async fn apply(visitor: Visitor<'_>, request: Request) -> Result<(), 
     }
 }
 
-/// Applies a change and returns `then` on success. Use this function for forms that have no draft to preserve. `what`
-/// names the operation in the error message.
+/// Sends a write request for a form that has no user input to preserve on failure. `then` is the result to return on
+/// success. `what` names the operation in the error message.
 pub(super) async fn change(visitor: Visitor<'_>, request: Request, then: Submitted, what: &str) -> Submitted {
     apply(visitor, request).await.map_or_else(|failure| failed(what, &failure), |()| then)
 }
@@ -173,7 +173,7 @@ pub(super) fn hidden_name(field: &str, name: &str) -> Markup {
     hidden(field, path::encode(name.as_bytes()))
 }
 
-/// Renders a labelled text area. `hint` is shown below it unless it is empty.
+/// Renders a labelled text area. A non-empty `hint` is shown below the text area.
 pub(super) fn text_area(name: &str, label: &str, text: &str, rows: usize, hint: &str) -> Markup {
     let described = (!hint.is_empty()).then(|| format!("{name}-hint"));
     html! {
@@ -186,7 +186,7 @@ pub(super) fn text_area(name: &str, label: &str, text: &str, rows: usize, hint: 
     }
 }
 
-/// Renders a labelled one-line field. `hint` is shown below it unless it is empty.
+/// Renders a labelled one-line field. A non-empty `hint` is shown below the field.
 pub(super) fn text_field(name: &str, label: &str, text: &str, hint: &str) -> Markup {
     let described = (!hint.is_empty()).then(|| format!("{name}-hint"));
     html! {

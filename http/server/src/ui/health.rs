@@ -109,7 +109,8 @@ pub(super) fn deciding<'c>(checks: impl Iterator<Item = &'c Arc<Check>>) -> Opti
     failing.min_by_key(|(fault, check)| (*fault, !check.service_id.is_empty())).map(|(_, check)| check)
 }
 
-/// Returns a text that explains why a check is not passing. Use it where the check's status is not displayed.
+/// Explains why a check is not passing. The text is meant for places that do not display the check's status, so it
+/// mentions maintenance mode explicitly.
 pub(super) fn reason(check: &Check) -> String {
     match Fault::of(check) {
         Some(Fault::Maintenance) => format!("maintenance: {}", summary(check)),
@@ -139,8 +140,8 @@ impl Onsets {
         reader.activity(0, true).await.map(|activity| Self::of(&activity)).unwrap_or_default()
     }
 
-    /// Renders the earliest time at which one of `checks` changed its status. Renders nothing if the time is unknown
-    /// for any of the checks.
+    /// Renders "since" and the earliest time at which one of `checks` entered its current status. Renders nothing
+    /// unless that time is known for every check.
     pub(super) fn since(&self, checks: &[Arc<Check>]) -> Markup {
         let times = checks.iter().map(|it| self.0.get(&(it.node.clone(), it.id.clone(), it.status.clone())));
         // `None` sorts first, so one unknown time makes the minimum unknown.
@@ -168,7 +169,8 @@ impl<'c> Checks<'c> {
         Self { failing, others, is_dead }
     }
 
-    /// Returns the noun that describes the checks in `others`.
+    /// Returns the label for the checks in `others`: "unknown check" if the node is dead, and "passing check"
+    /// otherwise.
     pub(super) const fn noun(&self) -> &'static str {
         if self.is_dead { "unknown check" } else { "passing check" }
     }
@@ -202,7 +204,8 @@ pub(super) fn full_output(check: &Check) -> Markup {
     html! { pre { (clip(check.output.trim(), OUTPUT_BYTES)) } }
 }
 
-/// Renders a check's output. The output is collapsed unless the check is failing and the output is one short line.
+/// Renders a check's output. The output is normally collapsed, but a single short line from a failing check is shown
+/// directly.
 fn output(check: &Check, status: Status) -> Markup {
     let (text, is_failing) = (check.output.trim(), status <= Status::Warning);
     html! {

@@ -27,8 +27,9 @@ pub(super) fn order(place: &Place) -> (&str, bool) {
     }
 }
 
-/// Applies the state filter and sort order from `place` to `rows`, and returns the controls to show above the list. To
-/// sort by any column other than the state, the caller must sort the rows first.
+/// Filters and orders `rows` according to the URL in `place`. Returns the controls to show above the list.
+///
+/// This function can sort only by state. For any other column, the caller must pass `rows` in ascending order.
 pub(super) fn select<T>(place: &Place, label: &str, rows: &mut Vec<(Status, T)>) -> Markup {
     let chosen = STATES.iter().find(|(value, ..)| *value == place.state);
     let link = |value: &str, label: &str, count: usize| {

@@ -173,8 +173,8 @@ impl Place {
         })
     }
 
-    /// Corrects a service or node name if the name contains an encoded slash, as in `services/a%2Fb`. Such a name must
-    /// be read from `raw_path`.
+    /// Rereads the service or node name from the undecoded `raw_path` if the name contains an encoded slash, as in
+    /// `services/a%2Fb`. In the decoded path, that slash looks like a separator.
     pub(super) fn with_escaped_name(mut self, raw_path: &str) -> Self {
         let escaped = raw_path.split('/').nth(4).and_then(path::decode).filter(|name| name.contains(&b'/'));
         if let (Page::Services(Some(name)) | Page::Nodes(Some(name)), Some(escaped)) = (&mut self.page, escaped) {
@@ -208,8 +208,8 @@ impl Place {
         self.to(Page::Nodes(Some(name.to_owned())))
     }
 
-    /// Returns the URL's path. Browsers or the API would normalize some object names if they were part of a path. Such
-    /// a name is returned separately, so that the caller can pass it as `?name=`.
+    /// Returns the URL's path, and an optional value for `?name=`. An object name such as `..` goes into that
+    /// parameter, because browsers or the API would alter it when they normalize the path.
     pub(super) fn path(&self) -> (String, Option<&[u8]>) {
         fn named<'n>(section: &str, name: Option<&'n str>) -> (String, Option<&'n [u8]>) {
             match name {

@@ -89,8 +89,8 @@ impl Visitor<'_> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
     UnknownToken,
-    /// The token lacks a permission. For a denied form submission, the value is the missing rule if the servers report
-    /// it.
+    /// The token lacks a permission. The value names the missing ACL rule. It is set only for form submissions, and
+    /// only if the servers report the rule.
     Denied(Option<String>),
     /// Any other error, such as an invalid call or a timeout.
     Other(StatusCode, String),
@@ -141,8 +141,8 @@ impl fmt::Display for Failure {
 pub(super) struct Sources {
     /// Blocking queries that return once the result of a read has changed.
     queries: Vec<Call>,
-    /// The call that fetches the newest activity event, paired with the event that it last returned. Polling with this
-    /// call is much cheaper than rendering the page.
+    /// A call that fetches the newest activity event, and the call's last result. Live updates poll with this call,
+    /// which is much cheaper than rendering the page again.
     newest_event: Option<(Call, Option<Event>)>,
     /// Whether the page shows data that has no blocking query and must be polled.
     is_polled: bool,
@@ -290,7 +290,8 @@ impl<'r> Reader<'r> {
         take!(self.read(prepared::Request::List { read: stale() }.into()), Response::Queries(read) => read.value)
     }
 
-    /// Lists the keys under `prefix`. If `separator` is not empty, keys are grouped up to the next separator.
+    /// Lists the keys under `prefix`. If `separator` is not empty, each key is cut off after the first separator that
+    /// follows the prefix. A subfolder therefore appears as one item.
     pub(super) async fn keys(&self, prefix: &Key, separator: &'static str) -> Result<Vec<Key>, Failure> {
         let request = kv::Request::Keys { prefix: prefix.clone(), separator: separator.into(), read: stale() };
         take!(self.read(request.into()), Response::KvKeys(read) => read.value)
@@ -410,8 +411,8 @@ impl<'r> Reader<'r> {
         self.call(request, SHORT_TIMEOUT).await
     }
 
-    /// Makes a call. If the call supports blocking, also records a blocking query for live updates. That query waits
-    /// for the call's result to change.
+    /// Calls the agent with the timeout `limit`. If the request supports blocking, also records it as a blocking query,
+    /// so that live updates can wait for its result to change.
     async fn call(&self, request: Request, limit: Duration) -> Result<Response, Failure> {
         let mut call = self.visitor.call(request);
         let reply = timeout(limit, (self.visitor.ui.call)(call.clone())).await;

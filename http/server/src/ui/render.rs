@@ -31,7 +31,7 @@ pub(super) struct Rendered {
     pub(super) cooldown: Duration,
 }
 
-/// Renders a page. If `draft` is given, it holds the response to a form submission and replaces the page's normal
+/// Renders a page. `draft` is the result of a form submission, if any, and is shown instead of the page's normal
 /// content.
 pub(super) async fn render(visitor: Visitor<'_>, draft: Option<Content>) -> Rendered {
     let has_draft = draft.is_some();

@@ -137,8 +137,7 @@ fn autopilot(settings: &Autopilot) -> Markup {
     }
 }
 
-/// Renders the datacenters. A datacenter's entry includes its number of servers if the agent's gossip pools provide
-/// that number.
+/// Renders the list of datacenters. Each row shows how many servers are alive, if the agent knows them through gossip.
 fn datacenter_list(reader: &Reader<'_>, mut names: Vec<String>, pool: &[Member], wan: &[Member]) -> Markup {
     let place = reader.place;
     names.sort();

@@ -25,8 +25,8 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    /// Reads the failing checks and groups them by cause. The page is rendered again when a check or a watched service
-    /// changes. Only the first `watched` affected services are watched.
+    /// Reads the failing checks and groups them by cause. Live updates watch the checks and some of the affected
+    /// services for changes. `watched` is the maximum number of services to watch.
     pub(super) async fn take(reader: &Reader<'_>, watched: usize) -> Result<Self, Failure> {
         let mut findings = Findings::new(failing(reader).await?);
         // There are too many lookups to watch with blocking queries. Their results rarely change unless the checks

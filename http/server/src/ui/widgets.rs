@@ -18,8 +18,7 @@ pub(super) const ROWS: usize = 50;
 /// The maximum number of bytes of a name to display.
 const NAME_BYTES: usize = 512;
 
-/// The maximum length of a short name, in bytes. A short name fits in any column, so only longer names get `<wbr>` line
-/// break hints.
+/// The length in bytes above which a name gets `<wbr>` line break hints. Names up to this length fit in any column.
 const UNBROKEN_BYTES: usize = 16;
 
 /// The maximum number of tags or metadata pairs to display.
@@ -258,7 +257,7 @@ pub(super) fn epoch_time(since_epoch: Duration) -> Markup {
     SystemTime::UNIX_EPOCH.checked_add(since_epoch).map(time).unwrap_or_default()
 }
 
-/// Renders the time of a change, or a dash if only an upper bound is known.
+/// Renders the time of a change, or a dash if the exact time is unknown.
 pub(super) fn moment(moment: Option<Moment>) -> Markup {
     html! {
         @match moment {

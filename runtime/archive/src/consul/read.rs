@@ -44,7 +44,7 @@ fn value<T: DeserializeOwned>(state: &mut impl Read) -> Result<T, Error> {
         .map_err(|error| Error::State(format!("a record in the Consul snapshot is malformed: {error}")))
 }
 
-/// The label for counting records that belong to a non-default namespace or partition.
+/// The `LeftOut` label for records in a non-default namespace or partition, which are not imported.
 const ELSEWHERE: &str = "records in non-default namespaces or partitions";
 
 /// The state accumulated from the records read so far.

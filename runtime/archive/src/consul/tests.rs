@@ -143,7 +143,8 @@ fn exported_archive_round_trips() {
     assert!(left_out.is_empty(), "{left_out}");
 }
 
-/// After the case of a node's name changes, its services and checks still use the old spelling.
+/// Checks that an export matches services and checks to their node case-insensitively. If a node is renamed from `web`
+/// to `WEB`, its services and checks keep the old spelling.
 #[test]
 fn export_matches_node_names_ignoring_case() {
     let mut contents = contents();

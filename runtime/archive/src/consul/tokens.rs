@@ -91,9 +91,9 @@ impl Tokens {
     }
 }
 
-/// Converts a legacy token, which stores its rules directly. If the rules would mean something different in Lictor's
-/// syntax, the token is marked as using Consul's syntax. Other tokens stay unmarked, because the mark requires a newer
-/// protocol version.
+/// Converts a legacy token, which stores its rules directly. The token normally uses Lictor's rule syntax, because
+/// Consul's syntax requires a newer protocol version. Consul's syntax is selected only if the rules would otherwise
+/// change their meaning.
 fn older(token: records::TokenV1, is_by_lictor: bool) -> Token {
     let records::TokenV1 { id, name, kind, rules, create_index, modify_index } = token;
     let syntax = if is_by_lictor || mean_the_same(&rules) { Syntax::TOKEN } else { Syntax::CONSUL_TOKEN };

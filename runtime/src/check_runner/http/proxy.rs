@@ -125,9 +125,10 @@ pub(super) fn makes_requests(proxy: &GoUrl) -> bool {
     matches!(proxy.scheme(), "http" | "https")
 }
 
-/// Opens a tunnel to a server through a proxy. No tunnel is needed if `is_request` is set and the proxy can forward
-/// HTTP requests. In that case, this function only connects to the proxy. On failure, returns a message for the check's
-/// output.
+/// Connects to a proxy and opens a tunnel to `host` and `port`. On failure, returns a message for the check's output.
+///
+/// If `is_request` is set, an HTTP or HTTPS proxy forwards the request itself, so no tunnel is opened. A SOCKS proxy
+/// always needs a tunnel.
 pub(super) async fn connect(
     resolver: &Resolver,
     tls: &Tls,

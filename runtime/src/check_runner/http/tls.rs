@@ -67,8 +67,8 @@ impl Tls {
     }
 }
 
-/// Returns the name to verify in a server's certificate. Uses the configured name `named`, or `host` if `named` is
-/// empty.
+/// Returns the name to verify in a server's certificate. This is `host`, unless the check overrides it with a non-empty
+/// `named`.
 pub(in crate::check_runner) fn name_of(host: &str, named: &str) -> String {
     if named.is_empty() { host } else { named }.to_owned()
 }

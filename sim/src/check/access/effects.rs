@@ -204,8 +204,8 @@ pub(super) fn local_rows(local: &Registrations) -> Vec<LocalRow> {
     services.chain(checks).collect()
 }
 
-/// Removes the rows of a reaped service from `before`, if they are missing from `after`. A service is reaped when the
-/// agent deregisters it automatically. `service` is the service's ID.
+/// Excludes an automatic deregistration from the comparison of `before` and `after`. `service` is the ID of the service
+/// that the agent deregistered. That service's rows are removed from `before`, unless they still exist in `after`.
 pub(super) fn forget_reaped(before: &mut Vec<LocalRow>, after: &[LocalRow], service: &str) {
     before.retain(|row| row.service_id != service || after.iter().any(|is| (is.kind, &is.id) == (row.kind, &row.id)));
 }

@@ -26,7 +26,7 @@ pub(crate) struct Attempt {
     /// The token's secret, or empty if the call has no token.
     pub(crate) token: String,
     pub(crate) invoked: Instant,
-    /// The index of the log entry that carries the attempt's marker.
+    /// The index of the log entry that this call produced, if any. The entry is recognized by the call's marker string.
     pub(super) entered: Option<Index>,
     pub(super) was_refused: bool,
 }
@@ -54,7 +54,7 @@ pub(crate) struct Ledger {
     /// The progress of the slowest running server in the primary datacenter. A time and an index are added whenever the
     /// lowest applied index changes.
     lowest_applied: Vec<(Instant, Index)>,
-    /// The time at which the latest pause or stall ends, across all agents.
+    /// The time by which all agent pauses and stalls so far will have ended.
     frozen_until: Instant,
     /// The wall-clock time at the start of the run, according to the slowest agent clock.
     slowest_clock: Option<Duration>,
@@ -68,7 +68,7 @@ impl Ledger {
         format!("{MARK}{:0MARK_DIGITS$}", self.attempts.len())
     }
 
-    /// Records an attempt, and returns its number.
+    /// Records a call from a hostile client, and returns the call's attempt number.
     pub(crate) fn add_attempt(&mut self, token: &str, invoked: Instant) -> usize {
         self.attempts.push(Attempt { token: token.to_owned(), invoked, entered: None, was_refused: false });
         self.attempts.len() - 1
@@ -128,7 +128,8 @@ impl Ledger {
         self.changes.iter().rev().find(|(at, _)| *at < time).map_or(Index(0), |(_, index)| *index)
     }
 
-    /// Returns the lowest applied index of any server in the primary datacenter, over the period from `time` until now.
+    /// Returns how far behind the primary datacenter's servers have been since `time`. The result is the lowest applied
+    /// index in that period.
     pub(super) fn oldest_applied_since(&self, time: Instant) -> Index {
         let first = self.lowest_applied.partition_point(|(at, _)| *at < time).saturating_sub(1);
         self.lowest_applied[first..].iter().map(|(_, index)| *index).min().unwrap_or_default()
@@ -140,12 +141,12 @@ impl Ledger {
         self.frozen_until >= time
     }
 
-    /// Returns the permissions of a token's versions. Includes only the versions that may have been in effect, which
-    /// are those that meet all of these conditions:
+    /// Returns the permissions of each token version that may have been in effect. A version is included if it meets
+    /// all of these conditions:
     ///
     /// - It existed at or after the index `oldest`.
     /// - It is valid in `datacenter`.
-    /// - At the time `since`, it had not yet expired according to at least one clock.
+    /// - It had not expired at the time `since`, according to the slowest agent clock.
     pub(super) fn rights_of(&self, secret: &str, datacenter: &str, oldest: Index, since: Instant) -> Vec<Rights> {
         if secret.is_empty() {
             return vec![Rights::NONE];

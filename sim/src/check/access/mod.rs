@@ -57,8 +57,8 @@ enum Source {
     Leader,
     /// The store of any server in the primary datacenter.
     AnyServer,
-    /// The store of any server in the primary datacenter. This applies to a request that another datacenter has
-    /// forwarded. Local tokens and policies are evaluated as in the primary datacenter.
+    /// The store of any server in the primary datacenter, for a request forwarded from a secondary datacenter. Local
+    /// tokens and policies are evaluated as if the request had been made in the primary datacenter.
     Forwarded,
     /// A cache or a replica.
     CacheOrReplica,
@@ -81,8 +81,8 @@ struct Deletion {
     settled: Option<Instant>,
 }
 
-/// A change to an agent's registrations that a hostile client must have caused. That client's write was the only one in
-/// progress on the agent.
+/// A change to an agent's registrations, attributed to a hostile client. The attribution is certain because no other
+/// write was in progress on that agent.
 #[derive(Debug)]
 struct LocalChange {
     host: usize,
@@ -114,7 +114,7 @@ impl LocalChange {
 #[derive(Debug)]
 pub(crate) struct AccessControl {
     plan: AccessPlan,
-    /// The empty store, and the store after each command.
+    /// Every version of the store: first the empty store, then one version for each committed command.
     states: Vec<State>,
     deletions: BTreeMap<CallId, Deletion>,
     /// The tokens stored in prepared queries, by query name and ID.
@@ -125,8 +125,8 @@ pub(crate) struct AccessControl {
     /// The registration changes of the current step. They are checked only once the step's outputs are known, because
     /// the outputs show which services the agent deregistered automatically.
     local_changes: Vec<LocalChange>,
-    /// The agents on which a client has abandoned a write. Maps the agent's host to its process generation (start
-    /// count). Such a write may take effect at any time.
+    /// The agents that may still apply a write at any time, because a client abandoned the write. Maps each agent's
+    /// host to its process generation (start count).
     abandoned: BTreeMap<usize, u64>,
 }
 
@@ -217,8 +217,8 @@ impl AccessControl {
         Ok(())
     }
 
-    /// Checks that a hostile client's call was authorized to write a log entry. `position` identifies the state that
-    /// the entry produced.
+    /// Checks that a hostile client's call was authorized to write a log entry. `states[position]` holds the store
+    /// after that entry.
     fn check_entry(&self, world: &World, attempt: &Attempt, position: usize, command: &Command) -> CheckOutcome {
         let index = self.states[position].store.index();
         let blame = |why: &str| format!("log entry {index} (`{command}`), submitted {}: {why}", holder(&attempt.token));
@@ -506,8 +506,8 @@ fn is_local_write(call: &OpenCall) -> bool {
     matches!(&call.call.request, Request::Agent(request) if !request.is_read())
 }
 
-/// Returns the number of the attempt that produced a command. Ignores archive chunks, which contain the markers of old
-/// attempts.
+/// Returns the attempt number of the hostile call that produced a command. Ignores the archive chunks of a restore,
+/// because they contain the markers of earlier calls.
 fn attempt_of(command: &Command, bytes: &Bytes) -> Option<usize> {
     match command {
         Command::Restore { step: Step::Piece { bytes, .. }, .. } if bytes.len() > 16 => None,

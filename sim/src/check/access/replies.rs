@@ -23,8 +23,8 @@ const REDACTED: &str = "<hidden>";
 #[derive(Debug, Default)]
 pub(super) struct Shown {
     pub(super) needs: Vec<Need>,
-    /// The highest modify index of any row in the reply. The token must have been checked after the entry at that index
-    /// was committed.
+    /// The highest modify index of any row in the reply. A read that shows this row must have been authorized after the
+    /// row was committed.
     pub(super) newest: Index,
 }
 
@@ -171,7 +171,8 @@ impl Shown {
         self.row("key", &String::from_utf8_lossy(&entry.key), entry.modify_index);
     }
 
-    /// Adds the permissions for the keys and accessors in a key history result.
+    /// Adds the permissions required for a key history result. They cover the keys and the token accessor IDs in the
+    /// result.
     fn history(&mut self, answer: &Answer) {
         let mut key = |key: &[u8]| self.read("key", &String::from_utf8_lossy(key));
         match answer {
@@ -263,8 +264,8 @@ impl Shown {
     }
 }
 
-/// Returns the permission required for the side effect of a successful request. This does not cover row changes in the
-/// store or on the agent.
+/// Returns the permission required for a successful request's action, such as joining a gossip pool. Changes to rows in
+/// the store or on the agent are checked separately.
 fn action(request: &Request, response: &Response, agent: &str) -> Option<Need> {
     let what = "the request succeeded";
     let write = |resource, name: &str| Some(Need::write(what, resource, name));

@@ -1,4 +1,5 @@
-//! Checks the raw batches that a client with the management token reads from arbitrary positions.
+//! Checks the raw batches of a change stream. The client under test uses the management token, and resumes the stream
+//! from arbitrary positions.
 
 use lictor_core::api::changes::{Batch, Event, EventKind, Position};
 use lictor_core::api::{Consistency, Read, Request};
@@ -10,17 +11,18 @@ use crate::check::CheckOutcome;
 use crate::kernel::{OpenCall, World};
 use crate::require;
 
-/// The number of events in a batch that are compared with the store. The final state is always compared.
+/// The number of events to check individually at the start of each batch. After each of these events, the client's
+/// state is compared with the store. The state at the end of the batch is always compared.
 const COMPARED_EVENTS: usize = 4;
 
-/// How a client obtained the position of a read.
+/// How a client chose the position from which it resumes the change stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Resumed {
     /// The client passes the position of the last batch.
     Unchanged,
     /// The client passes the position of the last batch, but has changed its selectors.
     WithOtherSelectors,
-    /// The client has constructed the position, and holds the state at the position's index.
+    /// The client constructs a position for an arbitrary index. It is assumed to hold the store's state at that index.
     Elsewhere,
 }
 
@@ -28,11 +30,12 @@ pub(crate) enum Resumed {
 #[derive(Debug, Default)]
 pub(crate) struct Batches {
     held: State,
-    /// The index of the client's state before the update in progress, if that update has several parts. The index is 0
-    /// if the update is a full state.
+    /// The base index of an unfinished multi-part update, or `None` if there is no such update. The base index is the
+    /// client's index before the first part, or 0 if the update replaces the whole state.
     partial: Option<Index>,
-    /// The host and the start time of the last read, if the host certainly answered from its own store and the client
-    /// was up to date afterwards. That host has a journal of all later changes.
+    /// The host and start time of the last read. That host is known to record all later changes in its journal.
+    ///
+    /// This is `None` if the host may have forwarded the read, or if the read did not bring the client up to date.
     journal: Option<(usize, Instant)>,
 }
 
@@ -61,7 +64,8 @@ impl State {
     }
 }
 
-/// Returns the digests of the selectors, the permissions and the cluster in a position's cursor.
+/// Extracts the three digests from a position's cursor. They identify the selectors, the permissions and the cluster,
+/// in that order.
 fn digests(position: &Position) -> Option<[u64; 3]> {
     let cursor = position.to_string();
     let digests: Vec<u64> = cursor.split('-').skip(1).filter_map(|hex| u64::from_str_radix(hex, 16).ok()).collect();
@@ -179,7 +183,8 @@ impl Batches {
         Ok(())
     }
 
-    /// Checks that a batch starts with a full state only for a documented reason, and that it names this reason.
+    /// Checks the first event of a batch. The server may send a full state only for a documented reason, and the event
+    /// must report that reason.
     fn check_start(
         &self,
         world: &World,

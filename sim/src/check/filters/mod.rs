@@ -32,12 +32,12 @@ use model::{History, Query, Serials};
 /// The node metadata key that holds the serial number of the node's last write.
 pub(crate) const SERIAL: &str = "serial";
 
-/// The deadline for waking a query that depends on the cache or on token resolution. The deadline counts only the
-/// server's running time.
+/// The time limit for waking a blocking query after its result changes. It applies if the query is cached or needs
+/// token resolution. Time during which the server is paused does not count.
 const WAKE_WITHIN: Duration = Duration::from_secs(3);
 
-/// The maximum running time that is counted between two steps of a host. A longer gap may mean that the host was
-/// paused.
+/// The most that one gap between a host's steps can count toward `WAKE_WITHIN`. Longer gaps are capped because the host
+/// may have been paused.
 const LONGEST_GAP: Duration = Duration::from_millis(200);
 
 /// The parameters of a client's read.
@@ -75,11 +75,11 @@ struct Open {
 #[derive(Debug)]
 struct Blocked {
     host: usize,
-    /// Whether the query's index was current when the query blocked. This is `None` until the server has run a step
-    /// with the query.
+    /// Whether the query's data was still unchanged since the requested index when the query blocked. This is `None`
+    /// until the server has processed the query.
     was_current: Option<bool>,
-    /// Two values for timing a late wake-up. The first is the time of the server's last step. The second is the
-    /// server's running time since the query's result changed.
+    /// The timer for a pending wake-up, as `(last_step, elapsed)`. `last_step` is the time of the server's last step.
+    /// `elapsed` is how long the server has run since the query's result changed.
     overdue: Option<(Instant, Duration)>,
 }
 
@@ -223,7 +223,7 @@ impl Filters {
     }
 }
 
-/// Returns whether a call's data in `store` is unchanged since `index`. The call's filter is ignored.
+/// Returns whether the data that `call` reads from `store` is unchanged since `index`. The call's filter is ignored.
 fn is_current(store: &Store, call: &OpenCall, index: Index) -> bool {
     let changed = StoreQuery::of(call.call.request.unwrapped()).and_then(|query| store.changed(query));
     store.protocol() == Protocol::NEWEST && store.visible_index() >= index && changed.is_some_and(|at| at <= index)

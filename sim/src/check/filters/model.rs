@@ -94,7 +94,8 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Applies a committed write. `None` removes the node.
+    /// Applies a committed write to `node`. `serial` is the write's serial number, or `None` if the write removes the
+    /// node.
     pub(super) fn apply(&mut self, index: Index, node: &str, serial: Option<usize>) {
         let mut state = self.states.last().map(|(_, state)| state.clone()).unwrap_or_default();
         let before = match serial {

@@ -234,9 +234,10 @@ impl Checker for HealthChecks {
             .map_err(|why| violation!("", [Host(host)], "{} {why}", name(host)))
     }
 
-    /// Records calls that update a TTL check. The checker cannot otherwise detect an update that is identical to the
-    /// previous one. With access control, token resolution can delay an update, so the workload sends no identical
-    /// updates in that case.
+    /// Records calls that update a TTL check, because a repeated identical update is not visible in the check's state.
+    ///
+    /// Nothing is recorded if access control is enabled, because token resolution can delay an update. The workload
+    /// sends no identical updates in such runs.
     fn handle_call(&mut self, world: &mut World, _: CallId, open: &OpenCall) -> CheckOutcome {
         if let Request::Agent(agent::Request::UpdateCheck { id, status, .. }) = &open.call.request
             && !status.is_empty()

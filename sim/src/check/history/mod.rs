@@ -42,7 +42,7 @@ pub(crate) const NARROW_MARK: u8 = b'n';
 struct State {
     /// The log index of the command.
     position: Index,
-    /// The index that clients see.
+    /// The command's index as reported to clients.
     index: Index,
     model: Arc<Model>,
     /// The changes that the command made, if it was a successful rollback.
@@ -118,8 +118,8 @@ impl KeyHistory {
         Ok(())
     }
 
-    /// Returns a command's time and the accessor ID of its token. For a put, the accessor ID is derived from the
-    /// written value. The check therefore does not rely on the ID that the leader recorded.
+    /// Returns a command's timestamp and its author's token accessor ID. For a put, the written value identifies the
+    /// token, so the checker need not trust the accessor ID that the leader recorded.
     fn author_of(&mut self, command: &Command, store: &Store, management_token: Option<&str>) -> Author {
         let (command, (time, accessor)) = match command {
             Command::Stamped(stamped) => (&stamped.command, (stamped.stamp.time, stamped.stamp.accessor)),

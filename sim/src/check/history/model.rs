@@ -13,8 +13,8 @@ use uuid::Uuid;
 
 use super::PREFIX;
 
-/// The size overhead of one event in bytes, on top of its key and value. Each key that has events adds the same
-/// overhead to the history's size.
+/// The fixed overhead used to compute the history's size, in bytes. It is added to the key and value lengths once per
+/// change, and once more for each key that has events.
 const OVERHEAD_BYTES: usize = 256;
 
 /// The entries under [`PREFIX`].
@@ -43,8 +43,8 @@ struct Event {
 enum Kind {
     Change,
     Purge,
-    /// The last change to an existing key, after the change has exceeded the age limit. Only the change's author is
-    /// retained.
+    /// A change that exceeds the age limit, but is still the latest change to an existing key. Only the change's author
+    /// is retained.
     Expired,
 }
 
@@ -104,8 +104,8 @@ pub(super) struct Model {
     timeline: Vec<(Index, Option<Arc<Rows>>)>,
     restored_at: Index,
     pub(super) retained: Option<Retained>,
-    /// The other prefixes with history, each with its settings and its start. These prefixes never contain a key, and
-    /// never overlap [`PREFIX`].
+    /// The other prefixes that have history enabled. Each maps to its settings and the index at which its history
+    /// starts. These prefixes never contain a key, and never overlap [`PREFIX`].
     pub(super) others: BTreeMap<Key, (Settings, Index)>,
 }
 
@@ -130,7 +130,7 @@ impl Model {
         self.rows_at(index)?.get(key).cloned()
     }
 
-    /// Returns the entry that a change has replaced.
+    /// Returns the key's entry as it was just before `change`.
     fn replaced_by(&self, change: &Event) -> Option<Arc<Entry>> {
         self.entry_at(&change.key, Index(change.index.0 - 1))
     }

@@ -27,9 +27,10 @@ enum Shown {
     /// The prefix that has history, the oldest readable index, and the versions.
     Versions(Key, Index, Paged<Version>),
     Entries(Paged<Arc<Entry>>),
-    /// The two indexes, and the differences between them.
+    /// A diff: the two indexes that were compared, and the keys that differ between them.
     Diff(Index, Index, Paged<Difference>),
-    /// The keys that were written and deleted, or `None` if the condition failed.
+    /// The result of a rollback: the written keys and the deleted keys, or `None` if the check-and-set condition
+    /// failed.
     Rollback(Option<(Vec<Key>, Vec<Key>)>),
     Done(bool),
     Refused(Problem),

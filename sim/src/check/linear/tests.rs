@@ -198,8 +198,8 @@ fn violation_lists_only_the_contradicting_operations() {
     assert_eq!(what.lines().count(), 3, "{what}");
 }
 
-/// No subset of a linearizable history may be reported as contradictory. Otherwise a witness would not be a valid
-/// proof.
+/// Checks that no subset of a linearizable history is reported as contradictory. This matters because the checker
+/// presents a contradictory subset as proof of a violation.
 #[test]
 fn every_subset_of_a_linearizable_history_can_be_ordered() {
     for history in (0..500).map(random_history).filter(History::is_good) {

@@ -162,7 +162,8 @@ impl Judge<'_> {
             && *authority == Vec::from_iter(has_soa.then(|| self.soa()))
     }
 
-    /// Returns the expected answer, or `None` if it depends on a second read.
+    /// Returns the expected answer based on the DNS lookup's first read of the store. Returns `None` if the lookup
+    /// needs a second read to determine the answer.
     fn first_read(&self, state: &State, last: Option<&Reply>) -> Option<Expected> {
         let Asked { question: Question { name, kind, .. }, subject, datacenter, .. } = self.asked;
         Some(match subject {

@@ -16,7 +16,8 @@ use crate::require;
 /// The regular expression for query templates. The model can compute capture groups only for this expression.
 pub(crate) const REGEXP: &str = "^geo-([a-z]+)(-([a-z]+))?$";
 
-/// The number of leading instances to search in a result. If one of them is on the origin node, it moves to the front.
+/// The number of instances to search for one on the `near` node, counted from the start of a query's result. A match is
+/// moved to the front of the result.
 const SEARCH_DEPTH: usize = 10;
 
 /// The result of resolving a name.

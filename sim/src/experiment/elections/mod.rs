@@ -84,8 +84,8 @@ pub struct Point {
     pub election: Election,
     /// Times without a leader.
     pub downtime: Sample,
-    /// The durations of the winning rounds. Each runs from the start of the winner's term until the winner has a
-    /// majority.
+    /// The duration of the successful voting round in each election. It is measured from the start of the winner's term
+    /// until the winner has a majority.
     pub ballot: Sample,
     /// The share of elections that needed more than one term, in thousandths.
     pub more_terms_permille: u64,
@@ -249,8 +249,8 @@ mod tests {
         assert!(with * 10 < without, "{with:?} with pre-votes, {without:?} without");
     }
 
-    /// With pre-votes, elections need more attempts if all logs are equal. When log lengths differ, two of the four
-    /// servers cannot become candidates.
+    /// Checks that elections need more attempts when all logs are equal, because all four surviving servers compete.
+    /// When the logs differ, pre-vote keeps two of those servers from becoming candidates.
     #[test]
     fn equal_logs_allow_more_candidates() {
         let election = Election::between(150, 150, true);

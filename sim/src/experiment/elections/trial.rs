@@ -24,7 +24,7 @@ const SERVERS: usize = 5;
 /// The server that crashes. The others are 1 to 4.
 const OLD_LEADER: usize = 0;
 const OLD_TERM: Term = Term(2);
-/// Length of the shortest log. Each other log is `LONGER_BY` entries longer than the previous one.
+/// The length of the shortest log among the servers. The other logs increase in steps of `LONGER_BY` entries.
 const SHORTEST_LOG: u64 = 4;
 const LONGER_BY: u64 = 3;
 /// Time at which the old leader sends its last heartbeat.

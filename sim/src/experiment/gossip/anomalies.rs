@@ -19,10 +19,10 @@ pub const MEMBERS: usize = 128;
 /// Duration of a test, as in the paper.
 const TEST: Duration = Duration::from_secs(120);
 const WARM_UP: Duration = Duration::from_secs(3);
-/// The earliest and latest time of the real failure in a test, measured from the start of the test. Each test kills one
-/// healthy member.
+/// The time range in which each test kills one healthy member, measured from the start of the test.
 const DEATH_AFTER: (Duration, Duration) = (Duration::from_secs(40), Duration::from_secs(60));
-/// The timeout for detecting a failure. It applies after a test has ended, and in pools without slow members.
+/// The maximum time to wait for a failure to be detected. With slow members, the wait starts at the end of the test.
+/// Without them, it starts at the failure.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The pattern in which slow members alternately stall and run.
@@ -140,8 +140,8 @@ fn test(options: &Options, slow: usize, rhythm: Rhythm, seed: u64) -> Outcome {
     Outcome { false_positives, by_healthy, first, known, packets, bytes }
 }
 
-/// The number of failures in each pool without slow members. The members fail one at a time. Once all members have
-/// detected a failure, the next failure follows after `BETWEEN_DEATHS`.
+/// The number of members to kill in each pool when no member is slow. They are killed one at a time. After all members
+/// have detected a failure, the experiment waits `BETWEEN_DEATHS` before the next kill.
 const DEATHS: usize = 8;
 const BETWEEN_DEATHS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(6));
 
@@ -173,8 +173,9 @@ fn deaths(options: &Options, seed: u64) -> Vec<(Option<Duration>, Option<Duratio
 }
 
 impl Network {
-    /// Runs until `wanted` members have detected the failure of `victim`, but not past the time `until`. The predicate
-    /// `count` selects the members whose detections count. Returns the delays of the first and the last detection.
+    /// Runs the network until `wanted` members have detected the failure of `victim`, or until the deadline `until`.
+    /// Ignores members for which `count` returns false. Returns the times of the first and the last detection, relative
+    /// to `died`.
     fn death_noticed(
         &mut self,
         victim: usize,
@@ -196,7 +197,7 @@ impl Network {
         }
     }
 
-    /// Runs the network up to the time `until`. Calls `act` at the time `at`, if the run passes that time.
+    /// Runs the network up to the time `until`. If the time `at` falls within that period, pauses there to call `act`.
     fn run_past(&mut self, at: Instant, until: Instant, act: impl FnOnce(&mut Self)) {
         if self.now < at && at <= until {
             self.run(at);

@@ -44,7 +44,8 @@ pub struct Args {
 
 /// Size of the smallest pool.
 const SMALLEST: usize = 8;
-/// The target number of members to simulate for each pool size, summed over all pools of that size.
+/// The target sample size for each pool size, in members. The experiment simulates more pools at smaller sizes to
+/// approach this total.
 const MEMBERS_PER_SIZE: usize = 8_192;
 /// Maximum number of pools of one size.
 const MAX_POOLS: usize = 40;

@@ -19,7 +19,8 @@ const EVENT_TIMEOUT: Duration = Duration::from_secs(60);
 const BROADCASTS_END: Duration = Duration::from_secs(3);
 /// Maximum wait for all members to detect a failure.
 const DEATH_TIMEOUT: Duration = Duration::from_secs(300);
-/// The ratio of members to failures in each round. At most `MAX_DEATHS` members fail in one round.
+/// The number of pool members per simulated failure. Each round kills one member for every `MEMBERS_PER_DEATH` members,
+/// but at least one and at most `MAX_DEATHS`.
 const MEMBERS_PER_DEATH: usize = 64;
 const MAX_DEATHS: usize = 8;
 /// Number of rounds of failures in each pool.
@@ -36,8 +37,8 @@ pub struct Point {
     pub most: Sample,
     /// Time from firing an event until all members had received it.
     pub all: Sample,
-    /// The number of events that the broadcasts did not deliver to every member. The last member received these events
-    /// by push/pull.
+    /// The number of events that had not reached every member when their broadcast ended. The remaining members had to
+    /// rely on push/pull.
     pub by_exchange: usize,
     /// Time from a member's failure until it was first suspected.
     pub suspected: Sample,

@@ -69,8 +69,8 @@ impl Expected {
 pub(super) struct Distance {
     /// Number of agents with a wrong count of live members. Agents that have not started yet are included.
     pub(super) wrong_lists: usize,
-    /// Number of catalog nodes that are missing or have the wrong health status. Each reachable server has a catalog,
-    /// and the worst catalog counts.
+    /// The number of catalog nodes that are missing or have the wrong health status. This is the highest count among
+    /// the reachable servers.
     pub(super) wrong_nodes: usize,
     /// Length of the longest queue of gossip broadcasts.
     pub(super) longest_queue: usize,

@@ -9,8 +9,8 @@ use crate::kernel::{CheckOutcome, World};
 /// Number of observations in a second of simulated time.
 const POLLS_PER_SECOND: u32 = 10;
 
-/// The results of a phase. Each time says when a condition became true and stayed true, measured from the start of the
-/// phase. A time is `None` if its condition was false at the end of the phase.
+/// The results of a phase. Each duration runs from the start of the phase until a condition became true for good. The
+/// duration is `None` if the condition was false when the phase ended.
 #[derive(Debug, Default)]
 pub(super) struct Measurement {
     /// Time until all member lists were correct.

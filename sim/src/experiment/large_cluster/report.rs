@@ -6,7 +6,7 @@ use super::phase::Measurement;
 use super::{Args, Phase};
 use crate::experiment::table::markdown;
 
-/// Number of seconds in a row of the timeline.
+/// The number of seconds that each row of the timeline covers.
 const TIMELINE_STEP: usize = 5;
 
 /// Returns all tables with their captions.

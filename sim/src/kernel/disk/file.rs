@@ -235,8 +235,8 @@ impl File {
     }
 }
 
-/// Returns the offset and the surviving content of each changed sector. For each sector, `seen` gives the number of
-/// pending changes to apply.
+/// Returns the offset of each changed sector and its content after a power loss. `seen` maps each sector to the number
+/// of `pending` changes that reached the disk.
 fn surviving_sectors(durable: &Content, pending: &[Change], seen: &BTreeMap<u64, usize>) -> Vec<(u64, Vec<u8>)> {
     let one = |(sector, seen): (&u64, &usize)| {
         let start = sector * SECTOR;

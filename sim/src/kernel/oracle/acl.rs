@@ -25,7 +25,7 @@ pub(crate) enum Access {
     Write,
 }
 
-/// An ACL rule that grants access to all resources with a name prefix.
+/// An ACL rule that sets the access level of all resources whose names start with `prefix`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rule {
     pub(crate) subject: Subject,

@@ -1,5 +1,5 @@
-//! Checks the guarantees that locks give their holders: lock delays, and fencing tokens, which let an external resource
-//! reject a former holder.
+//! Checks two guarantees that a lock gives its holder: the lock delay and the fencing token. A fencing token lets an
+//! external resource reject a former holder.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -77,7 +77,7 @@ pub(crate) struct Delayed {
 pub(crate) enum SessionEvent {
     /// A session was created.
     Created(SessionId),
-    /// A session ended. The `Index` field is the first log index of the term in which this happened.
+    /// A session ended. The `Index` field is where the raft term of this event begins in the log.
     Ended(SessionId, End, Index),
     /// A free key was locked. The second field is the key's most recent lock delay, if it ever had one.
     Locked(Bytes, Option<Delayed>),
@@ -90,8 +90,8 @@ pub(crate) enum SessionEvent {
 pub(crate) struct Model {
     keys: BTreeMap<Bytes, Vec<Version>>,
     expiries: expiry::Expiries,
-    /// The index of each applied write, keyed by writer ID. Each value is proposed once, so it must be applied at most
-    /// once.
+    /// The log index of each applied write, keyed by the unique writer ID in the written value. Each value is proposed
+    /// once, so it must be applied at most once.
     written: BTreeMap<usize, Index>,
     /// Every version of the autopilot settings.
     autopilot: Vec<Autopilot>,
@@ -107,8 +107,8 @@ pub(crate) struct Model {
     /// The active protocol version. `in_force_since` is the index at which it was activated.
     in_force: Protocol,
     in_force_since: Index,
-    /// Whether a restore, rollback or purge has changed the store. The model does not track such changes, but the
-    /// workload that caused one knows the new contents.
+    /// Whether a restore, rollback or purge has changed the store. The model does not track these operations, so only
+    /// the workload that ran the operation knows the store's new contents.
     is_replaced: bool,
     /// The term of the latest leader, and the index of that leader's first entry.
     term_start: (Term, Index),
@@ -278,7 +278,7 @@ impl Model {
         }
     }
 
-    /// Returns the index of the newest reaped deletion. Considers only reap commands up to index `at`.
+    /// Returns the index of the newest tombstone that had been reaped by log index `at`, or 0 if there was none.
     pub(crate) fn forgotten_at(&self, at: Index) -> Index {
         let known = self.forgotten.partition_point(|(since, _)| *since <= at);
         known.checked_sub(1).map_or(Index(0), |last| self.forgotten[last].1)
@@ -452,8 +452,8 @@ impl Model {
         versions.iter().rev().find(|v| v.row.as_ref().is_some_and(|row| row.value == value)).map(|v| v.index)
     }
 
-    /// Returns the first index at which a key had this value. Ignores versions that had already been replaced at index
-    /// `since`.
+    /// Returns the index at which a key first got this value. The search starts with the version that was current at
+    /// index `since`.
     pub(crate) fn first_index_of(&self, key: &Bytes, value: &Bytes, since: Index) -> Option<Index> {
         let versions = self.keys.get(key)?;
         let current = versions.partition_point(|version| version.index <= since).saturating_sub(1);

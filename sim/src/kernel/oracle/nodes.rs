@@ -42,8 +42,8 @@ impl Nodes {
         self.0.entry(node.to_lowercase()).or_default().id = id.to_lowercase();
     }
 
-    /// Returns the name of the node that registering `new` would rename. A node is renamed if it has the same ID as
-    /// `new` and does not belong to an agent.
+    /// Returns the current name of the node that is renamed if `new` is registered. That node has the same ID as `new`.
+    /// A node that belongs to an agent is never renamed.
     pub(crate) fn renamed_by(&self, new: &ApiNode) -> Option<String> {
         let is_former = |node: &Node| {
             node.id.eq_ignore_ascii_case(&new.id) && !node.checks.contains_key(&SERF_CHECK_ID.to_lowercase())
@@ -78,7 +78,7 @@ impl Nodes {
         Some(())
     }
 
-    /// Adds a check to the node that the check names. If the check names no node, adds the check to `node`.
+    /// Adds a check to the node `check.node`, or to `node` if that field is empty.
     fn set_check(&mut self, node: &str, check: &ApiCheck) -> Option<()> {
         let node = if check.node.is_empty() { node } else { &check.node };
         let node = self.0.get_mut(&node.to_lowercase())?;
@@ -106,10 +106,10 @@ impl Nodes {
         }
     }
 
-    /// Applies an operation of a transaction. Returns `None` if it fails.
+    /// Applies one catalog operation of a transaction. Returns `None` if the operation fails.
     ///
-    /// The model does not track catalog indexes. For compare-and-set operations, workloads use either index 0 or an
-    /// index that no record has.
+    /// The model does not track catalog indexes. A workload's compare-and-set operation must therefore use either index
+    /// 0 or an index that matches no record.
     pub(crate) fn operate(&mut self, CatalogOp { verb, record }: &CatalogOp) -> Option<()> {
         let name = &self.node_of(record);
         let expected_index = match record {

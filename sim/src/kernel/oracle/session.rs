@@ -222,8 +222,10 @@ impl Promises {
         }
     }
 
-    /// Checks the end of a session. `term_start` is the time at which the current leader committed its first entry.
-    /// Every session's TTL restarts at that time, because no client could renew a session earlier.
+    /// Records the end of a session, and checks that the session did not expire too early.
+    ///
+    /// `term_start` is the time at which the current leader committed its first entry. Every TTL restarts at that time,
+    /// because clients could not renew their sessions until the leader was ready.
     pub(crate) fn ended(&mut self, id: SessionId, at: Instant, why: End, term_start: Instant) -> CheckOutcome {
         let Some(promise) = self.by_id.get_mut(&id) else { return Ok(()) };
         promise.until = promise.until.max(term_start + promise.ttl.map_or(Duration::ZERO, shortest_lifetime));

@@ -32,8 +32,7 @@ impl Reads {
         self.highest
     }
 
-    /// Records an index that a client received in a response. This method is for responses to anything other than
-    /// key-value operations.
+    /// Records the index in a response to a client. Key-value operations use `answered` instead.
     pub(crate) fn learn(&mut self, index: Index) {
         self.highest = self.highest.max(index);
     }

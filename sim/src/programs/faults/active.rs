@@ -22,8 +22,8 @@ const SHORT_OUTAGE: Duration = Duration::from_secs(5);
 /// The time that gossip needs to declare an unreachable agent failed.
 const FAILURE_DETECTION: Duration = Duration::from_secs(12);
 
-/// The time limit for a lock takeover. Another copy has this long to acquire the free lock before the former holder's
-/// fault ends. The new holder then gets `SUCCESSOR_TIME` to act.
+/// How long a fault keeps the former lock holder out of action after its lock becomes available, so that another copy
+/// can take over. After a takeover, the new holder gets `SUCCESSOR_TIME` to act.
 const TAKEOVER_TIME: Duration = Duration::from_secs(12);
 const SUCCESSOR_TIME: Duration = Duration::from_secs(4);
 
@@ -33,7 +33,7 @@ const LONGEST_OUTAGE: Duration = Duration::from_secs(120);
 /// The maximum time that a fault waits for a copy to send a request.
 const REQUEST_WAIT: Duration = Duration::from_secs(6);
 
-/// The timeout for the cluster to become healthy again. It applies after a fault that targets an agent.
+/// The maximum time to wait for the cluster to become healthy after a fault on an agent has ended.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
 
 /// How long a query blocks before a fault answers it early. The delay keeps a correct watch from looking like a busy
@@ -92,7 +92,8 @@ pub(in crate::programs) enum Treatment {
 pub(in crate::programs) enum Alteration {
     /// The response has an index far above the real one, so that the next real index appears to go backwards.
     RaisedIndex,
-    /// The response has the real index. This index is lower than the raised index that the client sent in its query.
+    /// The response has the real index, after an earlier response had a raised one. The client therefore sees the index
+    /// go backwards.
     LowerIndex,
     ZeroIndex,
     Early,
@@ -120,8 +121,8 @@ pub(super) struct Active {
     label: String,
     began: Duration,
     length: Duration,
-    /// Set if the fault ends once another copy takes over the lock. Holds the minimum duration of the fault and the
-    /// time of the takeover.
+    /// The state of a fault that lasts until another copy takes over the lock: the fault's minimum duration, and the
+    /// time of the takeover once it has happened. `None` for other faults.
     until_takeover: Option<(Duration, Option<Duration>)>,
     /// For each copy, the time at which the fault first affected one of its requests. The fault's duration is measured
     /// from that time.

@@ -19,16 +19,16 @@ use crate::programs::judge::{Ending, Facts};
 const DRAWN_WAIT: Duration = Duration::from_secs(3);
 const GIVEN_WAIT: Duration = Duration::from_secs(20);
 
-/// The grace period after a session's TTL has run out. If the session's copy is stopped or unreachable, the session
-/// expires after this period. Consul guarantees only the TTL, although it usually waits twice as long.
+/// The extra time beyond the TTL before the injector expires the session of a stopped or unreachable copy. Consul
+/// guarantees only the TTL, although it usually waits for twice the TTL.
 const EXPIRY_MARGIN: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(in crate::programs) struct Injector {
     plan: Plan,
     rng: Rng,
-    /// The index of the next fault. `armed_at` records when that fault was armed. `awaited_since` records when that
-    /// fault became the only thing that the run is waiting for.
+    /// The index of the next fault in the plan. `armed_at` is when this fault became ready to fire. `awaited_since` is
+    /// when the run began to wait only for this fault.
     next: usize,
     armed_at: Option<Duration>,
     awaited_since: Option<Duration>,
@@ -137,8 +137,8 @@ impl Injector {
         }
     }
 
-    /// Fires a fault if it has a target, and returns whether it fired. `trigger` holds the triggering request and a
-    /// phrase for the report. The phrase says when the fault fired.
+    /// Fires a fault, or returns false if the fault has no target. `trigger` holds the request that triggered the
+    /// fault, and the words that the report prints before that request to say when the fault fired.
     fn fire(&mut self, fault: &Fault, facts: &Facts, cluster: ClusterState, trigger: Option<(&Request, &str)>) -> bool {
         let Some(targets) = self.targets(fault, facts, cluster, trigger.map(|(request, _)| request.copy)) else {
             return false;
@@ -262,8 +262,8 @@ impl Injector {
     }
 }
 
-/// Returns whether a fault fires before its triggering request reaches the agent. Faults fire before writes, because a
-/// delayed write is the most likely to expose a bug.
+/// Returns whether a fault fires before its triggering request reaches the agent. This is true if a write triggers the
+/// fault, except for `DropReply`. A delayed write is the request most likely to expose a bug.
 fn fires_before_request(fault: &Fault) -> bool {
     fault.on == Some(Kind::Write) && fault.action != Action::DropReply
 }

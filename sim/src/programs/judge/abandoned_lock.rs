@@ -10,8 +10,8 @@ use super::facts::{Facts, Lock};
 use super::rule::{Event, Rule, RuleName, Verdict, longest_sleep};
 use crate::programs::text::{copy_name, quote, seconds, session_name};
 
-/// The threshold for detecting periodic output. A program counts as printing periodically once it has printed this many
-/// `--acts` lines after one lock acquisition. Lines count only if they are at least `LINE_SPACING` apart.
+/// The number of `--acts` lines after a single lock acquisition that shows that a program prints periodically. Only
+/// lines that are at least `LINE_SPACING` apart count.
 const REGULAR_LINES: u32 = 3;
 const LINE_SPACING: Duration = Duration::from_millis(200);
 
@@ -19,7 +19,7 @@ const LINE_SPACING: Duration = Duration::from_millis(200);
 /// prove recovery.
 const REACTION_TIME: Duration = Duration::from_secs(2);
 
-/// The time window for blaming a lock release on a fault or an error. The window starts at that fault or error.
+/// How long after a fault or an error a lock release still counts as involuntary.
 const TROUBLE_TIME: Duration = Duration::from_secs(10);
 
 /// The `--acts` lines that a copy has printed since it acquired a lock.

@@ -14,23 +14,24 @@ use crate::programs::text::{copy_name, seconds};
 /// The minimum delay that counts as a pause between a response and the repeated request.
 const PAUSE: Duration = Duration::from_millis(8);
 
-/// The threshold for a clear pause. Each longer delay cancels out one repetition that had no pause. This avoids false
-/// reports when several threads poll the same URL and happen to follow each other closely.
+/// The delay above which a copy has clearly paused before repeating a request. Each such pause subtracts one from the
+/// count of immediate repetitions. This avoids false reports when several threads poll the same URL in quick
+/// succession.
 const CLEAR_PAUSE: Duration = Duration::from_millis(25);
 
-/// The threshold for a long pause. A longer delay ends a series of repetitions.
+/// The delay between a response and the repeated request above which the count of repetitions is reset.
 const LONG_PAUSE: Duration = Duration::from_millis(250);
 
-/// The threshold for a slow response. A slower response throttles the loop, and so ends a series of repetitions.
+/// The response time above which the count of repetitions is reset. Such a slow response already throttles the loop.
 const SLOW_RESPONSE: Duration = Duration::from_millis(100);
 
-/// The number of repetitions that makes a series a violation. Only repetitions without a pause count, and the series
-/// must also last at least `LEAST_DURATION`.
+/// The number of times that a copy must repeat a request without a pause to violate the rule. The repetitions must also
+/// span at least `LEAST_DURATION`.
 const REPETITIONS: u32 = 50;
 const LEAST_DURATION: Duration = Duration::from_secs(1);
 
-/// The time limit for polling without a pause. A series of successful, non-blocking requests is a violation only if it
-/// lasts this long. The limit is high, because a batch job may read a setting before each item.
+/// How long a copy may repeat a successful, non-blocking request without pausing. The limit is high, because a batch
+/// job may read the same setting before each item that it processes.
 const LEAST_POLLING: Duration = Duration::from_secs(15);
 
 /// The number of additional repetitions that are allowed for each successful write. A loop that makes progress may poll
@@ -50,18 +51,18 @@ struct Series {
     digest: u64,
     text: String,
     waited: Duration,
-    /// Whether the series is waiting for the request to be repeated after the last response.
+    /// Whether the last request has been answered and not yet repeated.
     is_waiting: bool,
     unpaused: u32,
-    /// The time limit of the series. A series that lasts longer counts as a violation.
+    /// The minimum time that the series must last before it can count as a violation.
     limit: Duration,
 }
 
 #[derive(Clone, Debug, Default)]
 struct State {
     series: BTreeMap<u64, Series>,
-    /// The total time that the process has spent waiting for fast responses. Waiting for another request does not count
-    /// as a pause.
+    /// The total time that the process has waited for responses, excluding slow ones. The rule subtracts this waiting
+    /// time when it measures a pause, because waiting for a response is not a pause.
     waited: Duration,
     /// The number of open requests, excluding watches. `last_answer` records when one of these requests last ended.
     open: usize,

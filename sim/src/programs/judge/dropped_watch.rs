@@ -8,7 +8,7 @@ use super::facts::Facts;
 use super::rule::{Event, Rule, Verdict};
 use crate::programs::exchange::{Kind, Meaning};
 
-/// The timeout for retrying a failed watch. A note is added when the timeout expires.
+/// How long a program has to restart a failed watch before the report gets a note.
 const SILENCE: Duration = Duration::from_secs(25);
 
 /// The maximum number of failed watches that are tracked.

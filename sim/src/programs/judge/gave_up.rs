@@ -9,7 +9,7 @@ use crate::programs::exchange::{Answer, Kind, Meaning, Request};
 use crate::programs::host::guard::Exit;
 use crate::programs::text::{copy_name, seconds};
 
-/// The time window for blaming a process's exit on an error or a fault. The window starts at that error or fault.
+/// How long after an error or a fault the rule still treats it as the cause of a process's exit.
 const CAUSE_TIME: Duration = Duration::from_secs(15);
 
 /// The threshold for persistent errors. Once errors have lasted this long, a holder may assume that it has lost its

@@ -34,8 +34,8 @@ pub(super) use rule::{RuleName, Verdict, Writer};
 /// The minimum fault-free period. This much time must pass before the next fault starts or the run ends.
 const MIN_CALM: Duration = Duration::from_secs(3);
 
-/// The timeout for the rules to reach a verdict, counted in fault-free time. Twice the `--patience` setting is added to
-/// this timeout.
+/// The maximum fault-free time that a run waits for the rules to reach a verdict. The effective limit is this value
+/// plus twice `--patience`.
 const MAX_CALM: Duration = Duration::from_secs(90);
 
 /// The maximum number of lines to record from one chunk of output. The last lines are kept.

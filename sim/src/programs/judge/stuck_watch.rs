@@ -8,7 +8,7 @@ use super::rule::{Event, Rule, RuleName, Verdict};
 use crate::programs::exchange::{INDEX_JUMP, Kind};
 use crate::programs::text::copy_name;
 
-/// The number of responses with a lower index that a watch may receive before it must reset its index.
+/// The number of responses that may show a lower index before the watch must reset its own index.
 const WARNINGS: u32 = 4;
 
 /// The maximum time that the rule waits for a watch's next query.

@@ -15,12 +15,12 @@ use crate::programs::text::{copy_name, quote, seconds};
 /// lock.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// The minimum gap between two late `--acts` lines for them to prove a violation. A line is late if it arrives after
-/// the grace period. One late line may just have been read with a delay, but two show that the copy was still acting.
+/// How long a copy must keep printing `--acts` lines after the grace period to violate the rule. A single late line
+/// proves nothing, because the simulator may have read it with a delay.
 const PERSISTENCE: Duration = Duration::from_secs(1);
 
-/// The time limit for a copy to notice that it has lost a session. The limit applies to sessions without a TTL, and
-/// only if the copy can reach the servers.
+/// How long a copy may take to notice the loss of a session that has no TTL. The timer restarts while the copy cannot
+/// reach the servers.
 const UNTIMED_SESSION: Duration = Duration::from_secs(15);
 
 /// How long the rule keeps watching a copy that has acted without a lock.

@@ -39,8 +39,9 @@ impl Writes {
         has_prefix(fenced, key) || is_listed(never_decreases, key)
     }
 
-    /// Detects whether a former lock holder has overwritten its successor's write. If so, returns the successor. The
-    /// author of the `previous` write is a successor if it acquired its lock after `writer` had lost the lock.
+    /// Returns the copy that made the `previous` write, if that copy took over the lock from `writer`. In that case, a
+    /// former lock holder has overwritten its successor's write. A takeover means that the copy acquired its lock after
+    /// `writer` had stopped holding one.
     fn displaced(&self, facts: &Facts, writer: Writer, previous: &Write) -> Option<usize> {
         let released = self.released[writer.copy].filter(|_| !facts.is_holder(writer.copy))?;
         previous.holder.filter(|(holder, since)| *holder != writer.copy && *since >= released).map(|(holder, _)| holder)

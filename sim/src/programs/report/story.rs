@@ -63,9 +63,10 @@ pub(in crate::programs) fn story(outcome: &Outcome) -> String {
     text
 }
 
-/// Shortens each series of similar entries to its first and last entry. Entries are similar if they have the same copy
-/// and topic. A fault, process or lock event ends all series. Returns the kept entries. Each comes with the number of
-/// similar entries that were omitted before it.
+/// Shortens each series of entries with the same copy and topic to its first and last entry. A fault, process or lock
+/// event ends every series.
+///
+/// Returns each remaining entry together with the number of entries that were omitted from its series before it.
 fn condense<'a>(entries: &[&'a Entry]) -> Vec<(&'a Entry, usize)> {
     let is_milestone = |entry: &Entry| entry.topic.is_major() || entry.topic == Topic::Lock;
     let mut kept = Vec::new();

@@ -96,7 +96,8 @@ enum Step {
     Sleep(Duration),
     /// Cuts this datacenter off from the primary (`true`), or reconnects it (`false`).
     Isolate(bool),
-    /// Announces a change of the replication token. Holds a part of the expected error if the new token is wrong.
+    /// Tells the replication checker that the replication token is about to change. Holds a substring of the expected
+    /// error, or `None` if the new token is valid.
     ExpectFailure(Option<&'static str>),
 }
 
@@ -138,8 +139,8 @@ fn paths() -> Vec<Request> {
     ]
 }
 
-/// Returns blocking requests. They wait for the changes that the drill makes after the revocation. `index` is the index
-/// of the leader's store.
+/// Returns blocking requests that wait for the key and the event that the drill creates after revoking the token.
+/// `index` is the current index of the leader's store.
 fn waiting(index: Index) -> Vec<Request> {
     let [node_filter, service_filter, tag_filter] = Default::default();
     let (name, wait) = (LATE_EVENT.to_owned(), Some(BLOCK));

@@ -70,8 +70,8 @@ impl Issuer {
         }
     }
 
-    /// Returns the requests for missing objects and pending revocations. Policies come first, then the role, then
-    /// tokens.
+    /// Returns the next requests that the issuer must send. Missing policies are created first, and then the role. Once
+    /// these exist, the requests create the missing tokens and delete the revoked ones.
     fn missing(&self, world: &World) -> Vec<Request> {
         let (ledger, board) = (world.record.shared.lock::<Ledger>(), world.record.shared.lock::<Board>());
         if !self.plan.legacy_tokens {

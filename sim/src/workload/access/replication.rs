@@ -1,4 +1,4 @@
-//! Checks the notices and the status with which a secondary datacenter reports the state of token replication.
+//! Checks how a secondary datacenter reports on token replication, both in its notices and in its replication status.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,32 +12,35 @@ use crate::require;
 
 /// The primary datacenter.
 const PRIMARY: &str = "dc1";
-/// A time that is shorter than a minute on every clock. A cause is logged once per minute.
+/// The period in which a server must not log the same replication failure twice. Servers log each cause once per
+/// minute. This period is shorter, to allow for clock drift.
 const REPORT_PERIOD: Duration = Duration::from_secs(40);
 
-/// The failures that a wrong replication token has caused.
+/// A period in which replication fails because the replication token is wrong.
 #[derive(Debug)]
 struct Outage {
-    /// A part of the expected reason.
+    /// A substring of the expected error message.
     cause: &'static str,
     began: Instant,
     failures: Vec<Instant>,
-    /// Whether the leader may have changed or replication has succeeded. Both reset the backoff.
+    /// Whether the retry backoff may have been reset, either by a leader change or by a successful replication.
     is_disturbed: bool,
 }
 
 /// The notices about replication that the servers of one datacenter have reported.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
-    /// The hosts that have logged a failure since they last reported that replication has resumed.
+    /// The hosts that have logged a replication failure and have not yet reported a recovery.
     failed: BTreeSet<usize>,
-    /// The time of each host's last logged failure, while the host's replication task is known to be the same.
+    /// The time at which each host last logged a replication failure. An entry is removed when replication resumes, or
+    /// when the host may have restarted its replication task.
     unresolved: BTreeMap<usize, Instant>,
     outage: Option<Outage>,
 }
 
 impl Reports {
-    /// Records that the replication token is about to change. `cause` is the expected failure, if the token is wrong.
+    /// Records that the replication token is about to change. `cause` is a substring of the expected error, or `None`
+    /// if the new token is valid.
     pub(super) fn expect(&mut self, now: Instant, cause: Option<&'static str>) {
         self.unresolved.clear();
         self.outage = cause.map(|cause| Outage { cause, began: now, failures: Vec::new(), is_disturbed: false });
@@ -73,8 +76,11 @@ impl Reports {
         Ok(())
     }
 
-    /// Returns whether a status is the one to wait for: a repeated failure during an outage, and otherwise success.
-    /// `knows_cause` is false before protocol 10, in which a forwarded status loses the cause of a failure.
+    /// Returns whether `status` shows the expected state of replication: repeated failures while the token is wrong,
+    /// and success otherwise.
+    ///
+    /// If `knows_cause` is false, the status may lack the error message. Before protocol 10, that message is lost when
+    /// the status is forwarded.
     pub(super) fn is_awaited(&self, status: &Replication, knows_cause: bool) -> bool {
         let is_expected = if let Some(outage) = &self.outage {
             let has_cause = status.error.as_ref().map_or(!knows_cause, |error| error.contains(outage.cause));
@@ -86,8 +92,8 @@ impl Reports {
         is_expected && status.source.as_deref() == Some(PRIMARY)
     }
 
-    /// Checks that the leader has reported the end of its last logged failure. At `since` or later, the leader's
-    /// status showed success.
+    /// Checks that the leader reported a recovery after it last logged a replication failure. The caller must have seen
+    /// a successful replication status from the leader at or after `since`.
     pub(super) fn check_resumed(&self, world: &World, since: Instant) -> CheckOutcome {
         let leader = world.leader().filter(|_| self.outage.is_none() && world.is_calm_since(since));
         let unresolved = leader.filter(|host| self.unresolved.get(host).is_some_and(|at| *at < since));

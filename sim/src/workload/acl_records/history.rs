@@ -30,7 +30,7 @@ pub(super) struct History {
     pub(super) versions: Vec<Version>,
     /// The valid changes that clients have sent. Each change is in normalized form, as it must appear in the log.
     pub(super) sent: Vec<Change>,
-    /// The indexes that the operator has written to reset files.
+    /// The indexes that the operator has written to `acl-bootstrap-reset` files to allow another bootstrap.
     pub(super) reset_indexes: BTreeSet<Index>,
     /// The number of commands that were applied.
     applied: usize,

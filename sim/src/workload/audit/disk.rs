@@ -10,10 +10,10 @@ use serde_json::Value;
 use crate::check::CheckOutcome;
 use crate::require;
 
-/// The duration of a write after which the log counts as failing.
+/// How long a write may take before the audit log counts as failing.
 const STALL: Duration = Duration::from_secs(5);
 
-/// A backlog and the records that it has not written yet.
+/// An agent's audit backlog, with a model of the records that are still waiting to be written.
 #[derive(Debug)]
 pub(super) struct Log {
     backlog: Backlog,

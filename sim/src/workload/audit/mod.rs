@@ -89,10 +89,10 @@ struct Exchange {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// The accessor is looked up before the request runs.
+    /// The stage before the request runs, in which the token's accessor ID is looked up.
     Before,
     Running,
-    /// A failed lookup may be repeated after the request has run.
+    /// The stage after the request has run, in which a failed lookup of the accessor ID may be retried.
     After,
 }
 

@@ -17,8 +17,8 @@ pub(super) struct Drawn {
     pub(super) expected: Value,
 }
 
-/// Returns a key that needs no escaping in a URL, and its name in a record. `has_unknown_token` is true if the agent
-/// treats [`UNKNOWN_TOKEN`] as the request's secret.
+/// Returns a URL-safe key, and the key as the audit record must show it, with secrets masked. `has_unknown_token` is
+/// true if the agent treats [`UNKNOWN_TOKEN`] as the request's secret.
 fn draw_key(rng: &mut Rng, has_unknown_token: bool) -> (String, String) {
     let same = |key: String| (key.clone(), key);
     match rng.below(8) {
@@ -36,7 +36,8 @@ fn draw_key(rng: &mut Rng, has_unknown_token: bool) -> (String, String) {
     }
 }
 
-/// Returns a key for a JSON body, and its name in a record.
+/// Returns an unusual key for a JSON body, and the key as the audit record must show it, which may be truncated or
+/// masked.
 fn draw_unusual_key(rng: &mut Rng) -> (String, String) {
     let long = |bytes: usize| format!("audit/{}", "k".repeat(bytes - 6));
     match rng.below(5) {

@@ -108,7 +108,8 @@ fn size_of_tags(tags: &Tags) -> usize {
     tags.iter().map(|(key, value)| key.len() + value.len() + 4).sum()
 }
 
-/// Checks that a server's own gossip tags show its report, with as much of the failure's cause as fits.
+/// Checks that a server advertises its backup report in its gossip tags. If the report contains an error message, the
+/// message must be truncated to fit.
 fn check_tag(world: &World, host: usize, (interval, last_good, cause): &Status) -> CheckOutcome {
     let target = &world.hosts[host];
     let own = world.agent(host).and_then(|agent| agent.gossip().member(&target.config.name));

@@ -78,7 +78,7 @@ pub(super) struct Checked {
     retain: usize,
     /// The time of this server's newest snapshot.
     own: Option<Duration>,
-    /// The newest time in the reports of all servers.
+    /// The time of the newest successful snapshot that any server has reported.
     reported: Option<Duration>,
     /// The cause and the wall-clock time of the failure that this server reports.
     failure: Option<(String, Duration)>,
@@ -126,7 +126,7 @@ impl Checked {
         (file_name(&self.datacenter, time) == name).then_some(time)
     }
 
-    /// Returns the newest time that is at most one interval in the future.
+    /// Returns the latest of `times`, ignoring any that lie more than one backup interval in the future.
     fn newest(&self, now: Now, times: impl IntoIterator<Item = Duration>) -> Option<Duration> {
         times.into_iter().filter(|time| time.saturating_sub(now.wall) <= self.interval).max()
     }

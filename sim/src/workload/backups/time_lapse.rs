@@ -16,12 +16,14 @@ use crate::kernel::rng::RngExt as _;
 const STEPS: usize = 150;
 const MILLISECOND: Duration = Duration::from_millis(1);
 
-/// Returns whether a view keeps showing its server as the leader at any later time. This is true for a sole voter.
+/// Returns whether the clock can jump ahead without `view` losing its leadership. This is true if the view's server is
+/// the only voter.
 pub(super) fn is_possible(view: &View) -> bool {
     leads(view, Instant::from_millis(1 << 40))
 }
 
-/// Returns a time for a file or a report. The time is often close to the latest time that the schedule accepts.
+/// Generates a timestamp for a snapshot file or a backup report. The schedule accepts timestamps up to one interval in
+/// the future, so the result is often at or just past that limit.
 fn draw_time(rng: &mut Rng, now: Now, interval: Duration) -> Duration {
     let latest = now.wall + interval;
     let past = now.wall.saturating_sub(Duration::from_millis(rng.below(3 * interval.as_millis() as u64)));

@@ -37,9 +37,9 @@ const GENERATED: usize = 2;
 counts! {
     /// Counts of the causes in all reports.
     Reported {
-        /// Causes that are a node.
+        /// Nodes that were reported as the cause of failing checks.
         nodes: "failing nodes",
-        /// Causes that are a service.
+        /// Services that were reported as the cause of failing checks.
         services: "failing services",
     }
 }
@@ -62,7 +62,8 @@ fn catalog_of(store: &Store) -> Catalog {
     catalog
 }
 
-/// Generates a catalog. Some lookups are missing, and some totals are out of date.
+/// Generates a catalog as the operator might see it. Some instances and instance counts are missing, and some counts
+/// are out of date.
 fn draw_catalog(rng: &mut Rng) -> Catalog {
     let (mut catalog, rarity) = (Catalog::default(), rng.between(2, 6));
     let mut add_checks = |rng: &mut Rng, owner: &Check, ids: [&str; 4]| {

@@ -37,7 +37,7 @@ impl Instance {
 pub(super) struct Catalog {
     pub(super) checks: Vec<Arc<Check>>,
     pub(super) instances: Vec<Instance>,
-    /// The number of instances of each service that was counted.
+    /// The total number of instances of each service. A service is absent if its instances were not counted.
     pub(super) totals: BTreeMap<String, usize>,
 }
 
@@ -51,7 +51,7 @@ pub(super) struct Line {
     pub(super) services: Vec<String>,
 }
 
-/// The severity of a service, and its numbers of available instances and of all instances.
+/// The severity of a service's problem and, if known, its instance counts as `(available, total)`.
 type Rating = (&'static str, Option<(usize, usize)>);
 
 fn fault(check: &Check) -> Fault {
@@ -139,7 +139,7 @@ impl Catalog {
     }
 }
 
-/// Returns the cause that a group of checks forms, or `None` if the group is empty.
+/// Returns the report line for a group of failing checks with a common cause, or `None` if the group is empty.
 fn line(mut checks: Vec<Arc<Check>>, services: BTreeSet<String>, ratings: &BTreeMap<String, Rating>) -> Option<Line> {
     checks.sort_by_key(|check| fault(check));
     let (fault, is_node) = checks.first().map(|check| (fault(check), check.service_id.is_empty()))?;

@@ -1,4 +1,4 @@
-//! Builds a failing check around a known reason, and verifies that the check's summary is that reason.
+//! Generates a check that fails for a known reason, and verifies that the check's summary states that reason.
 
 use lictor_core::api::catalog::Check;
 use lictor_core::api::health::{CRITICAL, SERF_CHECK_ID};
@@ -9,7 +9,8 @@ use crate::check::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
 use crate::require;
 
-/// The longest line that is quoted in full, and the longest summary, in bytes.
+/// The maximum length of an output line that a summary quotes in full, in bytes. `SUMMARY_BYTES` limits the whole
+/// summary.
 const LINE_BYTES: usize = 60;
 const SUMMARY_BYTES: usize = 160;
 

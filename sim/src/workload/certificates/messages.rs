@@ -1,4 +1,4 @@
-//! Generates certificate requests and answers, and checks what the receiver makes of them.
+//! Generates certificate requests and responses, and checks how the receiver parses and validates them.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -16,7 +16,8 @@ use crate::require;
 
 const RULE: &str = "certificates/messages";
 
-/// Returns a DNS name in normal form, and a part of the error message if a client agent may not have the name.
+/// Generates a normalized DNS name. If a client agent must not request that name, also returns a substring of the
+/// expected error.
 fn draw_name(rng: &mut Rng, domain: &str) -> (String, Option<&'static str>) {
     let long = |last: usize| format!("{}{}", format!("{}.", "a".repeat(63)).repeat(3), "b".repeat(last));
     let malformed = Some("not a valid DNS name");
@@ -41,7 +42,8 @@ fn respell(rng: &mut Rng, name: &str) -> String {
     if rng.one_in(3) { name + "." } else { name }
 }
 
-/// Draws the wanted names. Also returns the DNS names in normal form, or a part of the error message.
+/// Generates the names for a certificate request. Also returns the expected result of validating them: the normalized
+/// DNS names, or a substring of the error.
 fn draw_names(rng: &mut Rng, domain: &str) -> (Names, Result<BTreeSet<String>, &'static str>) {
     let (mut wanted, mut normal, mut problem) = (Names::default(), BTreeSet::new(), None);
     for _ in 0..rng.below(4) {

@@ -57,7 +57,8 @@ struct ChangesPlan {
     /// Whether most writes change services. Such writes quickly fill the servers' journals of recent changes.
     #[serde(default)]
     prefers_services: bool,
-    /// Whether another client resumes streams from old, foreign and future positions.
+    /// Whether an extra client resumes streams from unusual positions: old ones, future ones, and those of other
+    /// streams.
     #[serde(default)]
     resumes: bool,
 }

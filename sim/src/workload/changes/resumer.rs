@@ -1,5 +1,5 @@
-//! A client that reads change streams without blocking. It often replaces its position with an old, a future or a
-//! foreign one. [`Batches`] checks every reply.
+//! A client that reads change streams without blocking. It often resumes from an old position, a future position, or
+//! the position of another stream. [`Batches`] checks every reply.
 
 use bytes::Bytes;
 use lictor_core::api::changes::{Position, Request, Selection};
@@ -22,7 +22,7 @@ pub(super) struct Resumer {
     host: usize,
     selectors: Selectors,
     position: Option<Position>,
-    /// How the position of the next or the pending read was obtained.
+    /// Where the stream position came from. It applies to the pending read, or to the next read if none is pending.
     resumed: Resumed,
     is_waiting: bool,
     batches: Batches,

@@ -59,7 +59,7 @@ pub(super) const KIND: Kind = Kind {
 
 /// The ID of the timer for the next call. All other timers deliver the result of a check run.
 const NEXT_CALL: u64 = 0;
-/// How often each test without a cluster is run.
+/// The number of times to run each of the tests that use a single agent without a cluster.
 const LONE_RUNS: usize = 3;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

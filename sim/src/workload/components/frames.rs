@@ -125,7 +125,8 @@ pub(super) fn run(rng: &mut Rng, counts: &mut Counted) -> CheckOutcome {
     Ok(())
 }
 
-/// Encodes a message between agents of random versions. Only a reply may be sent in an older version than it needs.
+/// Checks the encoding of a message for random protocol versions of the sender and the receiver. Only a reply may be
+/// downgraded to the receiver's older version.
 fn check_versions(rng: &mut Rng, name: &str, sample: &[u8]) -> CheckOutcome {
     let Ok(Frame::Envelope(envelope)) = decode(sample) else {
         return Err(violation!("frames/round-trip", [], "cannot decode {name}"));

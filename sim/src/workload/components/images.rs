@@ -53,14 +53,15 @@ struct Image<'a> {
 }
 
 impl Image<'_> {
-    /// Returns whether to make the mistake that `flaw` describes.
+    /// Randomly decides whether to give the image the described flaw. An image gets at most one flaw.
     fn errs(&mut self, flaw: &'static str) -> bool {
         let errs = self.flaw.is_none() && self.rng.one_in(45);
         self.flaw = self.flaw.or(errs.then_some(flaw));
         errs
     }
 
-    /// Returns a value from `low` to `high`, or a value just outside that range as the image's flaw.
+    /// Returns a value in `low..=high`. Occasionally returns a value just outside that range instead, and records
+    /// `field` as the image's flaw.
     fn value(&mut self, field: &'static str, low: u64, high: u64) -> u64 {
         if self.errs(field) {
             return if low > 0 && self.rng.one_in(2) { low - 1 } else { high + 1 };
@@ -192,7 +193,8 @@ impl Image<'_> {
         }
     }
 
-    /// Adds all rows, and returns the payloads of the chunks before the last one.
+    /// Generates all rows of the image, and returns them as chunk payloads. The final chunk with the end marker is not
+    /// included.
     fn draw(&mut self) -> Vec<Vec<u8>> {
         let head = self.head();
         self.catalog();
@@ -218,7 +220,7 @@ impl Image<'_> {
         [head.concat()].into_iter().chain(rest.iter().cloned()).collect()
     }
 
-    /// Returns the chunks for the given payloads, followed by the last chunk.
+    /// Wraps each payload in a chunk, and appends a final chunk with the end marker.
     fn seal(&mut self, payloads: &[Vec<u8>]) -> Vec<Bytes> {
         let chunk = |protocol: u16, number: usize, payload: &[u8]| {
             let version = if protocol == 7 { 1 } else { protocol.into() };
@@ -239,7 +241,7 @@ impl Image<'_> {
     }
 }
 
-/// Decodes one random image. A valid image must be encoded again as the same bytes.
+/// Generates and decodes one store image. If the image is valid, encoding it again must produce the same bytes.
 pub(super) fn run(rng: &mut Rng, counts: &mut Counted) -> CheckOutcome {
     let (protocol, visible) = (*rng.pick(&[7, 8, 9, 10, 10, 10]), APPLIED + *rng.pick(&[0, 4]));
     let mut image = Image { rng, protocol, visible, rows: Vec::new(), flaw: None };

@@ -47,7 +47,8 @@ impl Caller {
         reads.iter().chain(writes).map(rule).collect::<Vec<_>>().concat()
     }
 
-    /// Returns the next ACL change on the way to creating the caller's token. Returns `None` if the token exists.
+    /// Returns the ACL change that creates the caller's policy or, once the policy exists, the caller's token. Returns
+    /// `None` if both exist.
     fn missing(self, ledger: &Ledger) -> Option<Change> {
         let name = self.name().to_owned();
         if !ledger.has_named(&name) {

@@ -61,8 +61,8 @@ pub(super) fn check_ttl_text(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that a page ends before the entry that exceeds its size limit. Such values would slow down a whole cluster,
-/// so this function uses a store of its own.
+/// Checks that a page ends before the first entry that would make the page too large. The check uses a separate store,
+/// because its large values would slow down the simulated cluster.
 pub(super) fn check_page_bytes(rng: &mut Rng) -> CheckOutcome {
     // Each key has two bytes.
     let (first, excess) = (rng.between(1, 9_000) as usize, rng.below(2) as usize);

@@ -1,5 +1,5 @@
-//! Checks the limits of key history that need more data than a simulated cluster can replicate quickly. Each check
-//! applies commands to a store of its own.
+//! Checks the limits of key history that are reached only with a lot of data. A simulated cluster would replicate that
+//! much data too slowly, so each check applies commands to a separate store.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +47,8 @@ pub(super) fn roll_back(store: &mut Store, prefix: &'static str, to: Index) -> R
     verdict(&apply(store, command))
 }
 
-/// Reduces a reply to its success, or to the history problem that it reports.
+/// Returns `Ok` for a successful reply. For a failed reply, the error holds the key history problem, or `None` for any
+/// other kind of failure.
 fn verdict(reply: &Reply) -> Result<(), Option<Problem>> {
     match reply {
         Ok(_) => Ok(()),
@@ -56,7 +57,8 @@ fn verdict(reply: &Reply) -> Result<(), Option<Problem>> {
     }
 }
 
-/// Checks that 64 prefixes can have history, and that their settings can still be changed at the limit.
+/// Checks that history can be enabled for at most 64 prefixes. Once this limit is reached, the settings of those
+/// prefixes must remain changeable.
 fn check_prefix_limit() -> CheckOutcome {
     let mut store = Store::default();
     for number in (0..=64).chain([0]) {
@@ -71,7 +73,8 @@ fn check_prefix_limit() -> CheckOutcome {
     Ok(())
 }
 
-/// Writes so much data without a read that the store starts several checkpoints, and then checks a rollback.
+/// Checks a rollback after many large writes. There are no reads between the writes, and the amount of data makes the
+/// store start several checkpoints.
 fn check_checkpoints(rng: &mut Rng) -> CheckOutcome {
     const PREFIXES: [&str; 2] = ["a/", "b/"];
     let (mut store, mut values, mut states) = (Store::default(), Values::new(), Vec::new());

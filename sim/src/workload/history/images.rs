@@ -43,7 +43,8 @@ fn restore(rng: &mut Rng, store: &mut Store) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that history starts at the oldest restore once there has been one restore too many.
+/// Checks that key history spans at most `MAX_RESTORES` snapshot restores. One more restore must discard the history
+/// from before the oldest restore.
 fn check_restore_limit(rng: &mut Rng) -> CheckOutcome {
     let mut store = new_store();
     let _ = enable(&mut store, "a/");
@@ -82,7 +83,8 @@ fn is_accepted(mut chunks: Vec<Vec<u8>>) -> bool {
     decoder.feed(&chunks.concat()).is_ok() && decoder.finish().is_ok()
 }
 
-/// Overwrites one byte of a history row at a time, with a value that is just valid or just invalid.
+/// Checks that the snapshot decoder validates key history rows. Each case sets one byte of a row to a value just inside
+/// or just outside the valid range.
 fn check_rows(rng: &mut Rng) -> CheckOutcome {
     let (mut store, mut settings) = (new_store(), Settings::default());
     settings.max_versions = 3;

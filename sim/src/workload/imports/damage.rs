@@ -185,8 +185,8 @@ fn damage_row(rng: &mut Rng, rows: &mut Vec<Vec<u8>>) -> Option<&'static str> {
     })
 }
 
-/// Adds an invalid row, and returns the expected error. The row's index or key contradicts the other rows. Only a
-/// running cluster produces rows of the added kind.
+/// Adds a row whose index or key contradicts the other rows, and returns the expected error. The row is a tombstone, a
+/// lock delay or an unfinished restore. Only a running cluster produces these kinds of rows.
 fn add_invalid_row(rng: &mut Rng, rows: &mut Vec<Vec<u8>>) -> Option<&'static str> {
     let first = |kind: u8| rows.iter().find(|row| row[0] == kind);
     let field = |row: &[u8], at: usize| row[at..end_of_field(row, at)].to_vec();

@@ -16,7 +16,8 @@ use crate::check::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
 use crate::require;
 
-/// Checks that a query without a change returns after its wait time, plus a random amount of up to 1/16.
+/// Checks that a blocking query returns after its wait time if nothing changes. The agent may add a jitter of up to
+/// 1/16 of the wait time.
 pub(super) fn wait_times(rng: &mut Rng) -> CheckOutcome {
     let (longest, patience) = (millis(rng.between(1_000, 4_000)), millis(rng.between(100, 2_000)));
     let mut lab = Lab::start(rng, Shape::of(3, 1), |config| {
@@ -107,7 +108,7 @@ impl Watcher {
     }
 }
 
-/// Checks that a write wakes the queries for the keys that it changes, and no query for unrelated keys.
+/// Checks that a write wakes the blocking queries for the changed keys, but does not wake queries for unrelated keys.
 pub(super) fn wake_ups(rng: &mut Rng) -> CheckOutcome {
     let threshold = *rng.pick(&[None, None, Some(1), Some(2)]);
     let mut lab = Lab::start(rng, Shape::LONE, |config| config.limits.offload_rows = threshold)?;
@@ -155,8 +156,8 @@ pub(super) fn wake_ups(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that a change stream with few or many selectors wakes only for its keys and services, and that the stream
-/// counts as a blocking query.
+/// Checks that a change stream wakes only for the selected keys and services, however many it selects. Also checks that
+/// the stream counts towards the limit on blocking queries.
 pub(super) fn streams(rng: &mut Rng) -> CheckOutcome {
     let mut lab = Lab::start(rng, Shape::LONE, |config| config.limits.blocked_queries = 1)?;
     let count = *rng.pick(&[3, 16, 17, 40]);

@@ -19,7 +19,7 @@ use crate::violation;
 /// The error of a server that admits no reads. The drills use it to make a refresh fail at a known time.
 const CLOSED: Error = Error::Busy { what: Busy::ServerRate, limit: 0 };
 
-/// The age of a cached response, `None` for a miss, or the error.
+/// The result of a cached read: the age of the response on a hit, `None` on a miss, or an error.
 type Age = Result<Option<Duration>, Error>;
 
 fn look_up(lab: &mut Lab, host: usize, request: &Request, freshness: Freshness) -> Result<Age, String> {
@@ -155,7 +155,8 @@ pub(super) fn watched(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that an unused entry is refreshed for ten minutes, and is kept for three days.
+/// Checks that the cache stops refreshing an entry after ten minutes without use, and evicts the entry after three days
+/// without use.
 pub(super) fn idle(rng: &mut Rng) -> CheckOutcome {
     let (refreshed, kept) = (Duration::from_secs(600), Duration::from_secs(72 * 3_600));
     let mut lab = Lab::start(rng, Shape::LONE, |_| {})?;

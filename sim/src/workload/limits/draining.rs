@@ -7,7 +7,8 @@ use crate::event_log::name;
 use crate::kernel::World;
 use crate::require;
 
-/// A checker for the agent's account of its open calls.
+/// A checker for an agent's open calls. It verifies the reported number of calls, and the error that each call would
+/// get if the agent shut down now.
 #[derive(Debug)]
 pub(super) struct Draining;
 

@@ -1,4 +1,4 @@
-//! Loses and duplicates the messages of forwarded calls, and checks the resends, timeouts and errors.
+//! Drops and duplicates the messages of forwarded calls, and checks the resulting resends, timeouts and errors.
 
 use lictor_core::agent::Operation;
 use lictor_core::api::{Call, Consistency, Error, ReadOptions, Response, status};
@@ -15,14 +15,15 @@ use crate::kernel::host::address;
 use crate::kernel::rng::RngExt as _;
 use crate::require;
 
-/// Returns the times before `end` that start at zero and are separated by `first`, doubling up to `longest`.
+/// Returns the times of all attempts before `end`, with exponential backoff. The first attempt is at time zero. The gap
+/// between attempts starts at `first`, and doubles up to `longest`.
 fn schedule(first: Duration, longest: Duration, end: Duration) -> Vec<Duration> {
     let steps =
         std::iter::successors(Some((Duration::ZERO, first)), |(at, gap)| Some((*at + *gap, longest.min(*gap * 2))));
     steps.map(|(at, _)| at).take_while(|at| *at < end).collect()
 }
 
-/// Returns the times since `start` at which `host` has forwarded a call.
+/// Returns the times at which `host` forwarded a call, relative to `start`.
 fn attempts(lab: &Lab, host: usize, start: Instant) -> Vec<Duration> {
     lab.forwards().filter(|(sent, _)| sent.from == host).map(|(sent, _)| sent.at.since(start)).collect()
 }
@@ -31,7 +32,7 @@ fn cancellations(lab: &Lab) -> usize {
     lab.sent.iter().filter(|sent| matches!(sent.envelope.body, Body::CancelForward { .. })).count()
 }
 
-/// Loses the requests or replies of calls that a follower or a client agent forwards.
+/// Checks that a follower or a client agent resends a forwarded call when the request or the reply is lost.
 pub(super) fn resends(rng: &mut Rng) -> CheckOutcome {
     let patience = millis(*rng.pick(&[1_500, 2_100, 3_700, 7_000, 12_000]));
     let mut lab = Lab::start(rng, Shape::of(3, 1), |config| config.limits.forward_wait = patience)?;
@@ -87,7 +88,7 @@ pub(super) fn resends(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Loses the calls that a server or a client agent forwards to another datacenter.
+/// Checks that a server or a client agent resends calls that are lost on the way to another datacenter.
 pub(super) fn remote_resends(rng: &mut Rng) -> CheckOutcome {
     let (patience, silence) = (millis(rng.between(2, 10) * 1_000), millis(rng.between(2, 8) * 1_000));
     let mut lab = Lab::start(rng, Shape::of(1, 1).with_remote(), |config| {
@@ -148,7 +149,8 @@ pub(super) fn no_leader(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks what the leader's current view would answer later, if the leader's thread stalled now.
+/// Checks how the leader's published view answers reads before and after the lease expires. The view is not updated in
+/// between, as if the leader's thread had stalled.
 fn check_old_view(lab: &Lab, leader: usize) -> CheckOutcome {
     let (view, lease) = (lab.agents[leader].view(), lab.agents[leader].raft().lease_until());
     let answer = |at, consistency| view.answer(at, &Call::new(get("k", ReadOptions { consistency, ..stale() })));
@@ -173,8 +175,8 @@ fn check_old_view(lab: &Lab, leader: usize) -> CheckOutcome {
     Ok(())
 }
 
-/// Delivers forwarded writes repeatedly and out of order. A server must answer each write once. It must ignore a write
-/// that is older than all the writes that it remembers.
+/// Delivers forwarded writes repeatedly and out of order, and checks that the server answers each write once. The
+/// server remembers only a limited number of recent writes, and must ignore any older write.
 pub(super) fn duplicates(rng: &mut Rng) -> CheckOutcome {
     const REMEMBERED: u64 = 65_536;
     let is_remote = rng.one_in(2);

@@ -29,7 +29,7 @@ pub(super) const TICK: Duration = Duration::from_nanos(1);
 /// The maximum time for which the lab waits for a reply or a condition.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// The number of steps at one instant that counts as a busy loop.
+/// The limit on steps while the clock stands still. Reaching the limit indicates a busy loop.
 const MAX_STEPS: u32 = 200_000;
 
 pub(super) const fn millis(count: u64) -> Duration {
@@ -184,7 +184,7 @@ impl Lab {
         rng.below(self.agents.len() as u64) as usize
     }
 
-    /// Advances time, and runs the timers that are due up to and including the end.
+    /// Advances the clock by `time` and runs all timers that become due, including those due at the final instant.
     pub(super) fn run(&mut self, time: Duration) {
         let end = self.now + time;
         while self.advance(end) {}
@@ -221,12 +221,13 @@ impl Lab {
         self.last_call
     }
 
-    /// Takes the reply to a call with its time, or returns `None` if the call is still open.
+    /// Removes and returns a call's reply, together with the reply's arrival time. Returns `None` if the call is still
+    /// open.
     pub(super) fn take(&mut self, id: CallId) -> Option<(Instant, Reply)> {
         self.replies.remove(&id)
     }
 
-    /// Waits for the reply to a call, and returns it with the time that the wait took.
+    /// Waits for the reply to a call. Returns the elapsed time and the reply.
     pub(super) fn wait(&mut self, id: CallId) -> Result<(Duration, Reply), String> {
         let start = self.now;
         self.wait_until("a call has its reply", |lab| lab.replies.contains_key(&id))?;
@@ -234,14 +235,15 @@ impl Lab {
         Ok((at.since(start), reply))
     }
 
-    /// Sends a call that needs no timer, and returns its reply.
+    /// Sends a call and returns its reply. The reply must arrive without the clock advancing.
     pub(super) fn call(&mut self, host: usize, call: Call) -> Result<Reply, String> {
         let id = self.send(host, call);
         let missing = || violation!("limits/prompt-reply", [], "host {host} did not answer call {id} immediately");
         self.take(id).map(|(_, reply)| reply).ok_or_else(missing)
     }
 
-    /// Sends a request that needs no timer with the management token, and returns its reply.
+    /// Sends a request with the management token, and returns the reply. The reply must arrive without the clock
+    /// advancing.
     pub(super) fn ask(&mut self, host: usize, request: impl Into<Request>) -> Result<Reply, String> {
         let token = self.agents[host].view().config().acl.master_token.clone();
         self.call(host, Call { token, ..Call::new(request) })

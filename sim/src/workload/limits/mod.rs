@@ -1,8 +1,9 @@
 //! Tests the limits, timeouts and statistics of an agent.
 //!
-//! A limit is exact only if the test knows when each request arrives, and which other requests are open. Each *drill*
-//! therefore starts agents of its own in a [`lab`], with random settings and requests, and compares their replies with
-//! a model. [`draining`] checks the plan's cluster, under faults.
+//! To check a limit exactly, a test must know when each request arrives and which other requests are open. Each test,
+//! called a *drill*, therefore starts its own agents in a [`lab`]. The drill uses random settings and requests, and
+//! compares the replies with a model. In contrast, [`draining`] checks the main simulated cluster while faults are
+//! injected.
 
 mod blocking;
 mod cache;

@@ -1,5 +1,5 @@
-//! Compares the building blocks that the runtime uses beside the agent with simple models: connection limits, log
-//! summaries, time and encodings.
+//! Checks connection limits, log summaries, time types and encodings against simple models. The runtime uses these
+//! building blocks alongside the agent.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

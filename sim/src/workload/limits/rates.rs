@@ -1,4 +1,4 @@
-//! Compares the rate limits, and the operations that agents record for their metrics, with a model.
+//! Checks the agents' rate limits against a model. Also checks which operations the agents record in their metrics.
 
 use lictor_core::agent::Operation;
 use lictor_core::api::rate_limit::{Rate, RateLimits};
@@ -30,13 +30,14 @@ enum Class {
 struct Case {
     request: Request,
     class: Class,
-    /// Whether agents send such requests themselves. A server does not limit them if they are forwarded.
+    /// Whether agents also send this kind of request on their own initiative. A server exempts forwarded requests of
+    /// this kind from its rate limits.
     is_maintenance: bool,
     /// The operation that the leader records if the request succeeds.
     operation: Option<Operation>,
 }
 
-/// A token bucket that measures its content in refill time.
+/// A token bucket. Instead of a token count, it stores the time needed to accumulate the available tokens.
 #[derive(Clone, Copy, Debug, Default)]
 struct Bucket {
     rate: Option<Rate>,
@@ -213,7 +214,8 @@ fn check_call(lab: &mut Lab, models: &mut [Model], host: usize, case: &Case) -> 
     Ok(())
 }
 
-/// Checks that limits that admit nothing stop the cache's calls, but not the synchronization with the catalog.
+/// Sets the rate limits to zero. Checks that cached reads are rejected, but that agents still synchronize their
+/// services with the catalog.
 pub(super) fn internal_calls(rng: &mut Rng) -> CheckOutcome {
     let mut lab = Lab::start(rng, Shape::of(1, 1), |config| config.local.sync_interval = millis(5_000))?;
     let mut limits = RateLimits::default();

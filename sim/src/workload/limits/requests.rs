@@ -64,7 +64,8 @@ pub(super) fn index_of(mut response: Response) -> Index {
     response.meta_mut().map_or(Index(0), |meta| meta.index)
 }
 
-/// Returns limits with which a server rejects all reads if `is_closed` is set, and none otherwise.
+/// Returns rate limits for a server. The limits reject every read if `is_closed` is true, and allow every read
+/// otherwise.
 pub(super) fn reads_closed(is_closed: bool) -> RateLimits {
     let mut rates = RateLimits::default();
     rates.reads = is_closed.then(|| Rate::new(0.0, 0));

@@ -30,7 +30,8 @@ fn start(rng: &mut Rng, when_down: DownPolicy, replicates: bool) -> Result<Lab, 
     Ok(lab)
 }
 
-/// Checks that a replicated change ends the caching of that token before its TTL, and of no other token.
+/// Checks that a replicated change to a token invalidates the cached copy before its TTL expires. All other tokens must
+/// stay cached.
 pub(super) fn changes(rng: &mut Rng) -> CheckOutcome {
     let mut lab = start(rng, DownPolicy::ExtendCache, true)?;
     let mut tokens = [("a", ALLOWED), ("b", ALLOWED)];

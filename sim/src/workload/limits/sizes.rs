@@ -116,7 +116,8 @@ fn sessions(limits: &Limits, excess: usize) -> Vec<Case> {
     [min.as_nanos() as i64 - excess, max.as_nanos() as i64 + excess, -excess].map(case).into()
 }
 
-/// Returns the cases for the fixed limits. They are expensive, so each call picks only one kind of registration.
+/// Returns the test cases for the size limits that are not configurable. Large requests are expensive, so each call
+/// tests only one kind of registration.
 fn large(rng: &mut Rng, excess: usize) -> Vec<Case> {
     let (limit, kind) = (512 << 10, rng.below(4));
     let padded = |text: String| -> Request {
@@ -150,7 +151,8 @@ fn large(rng: &mut Rng, excess: usize) -> Vec<Case> {
     ]
 }
 
-/// Returns the text with which `size_with` returns `size`.
+/// Returns padding that makes a value exactly `size` bytes long. `size_with` computes the value's size for a given
+/// padding.
 fn pad(size: usize, size_with: impl Fn(String) -> usize) -> String {
     "x".repeat(size - (size_with("x".repeat(size)) - size))
 }

@@ -47,7 +47,8 @@ pub(super) fn files(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Parts of a log line. `$` stands for a secret that must be masked, and `%` for the same text where it must stay.
+/// Fragments of a log line. Both `$` and `%` are replaced with the same text. The text must be redacted at `$`, and
+/// must be left intact at `%`.
 const PARTS: [&str; 30] = [
     "http://app:$@db/path",
     "https://app:$@[::1]:80/a@b",

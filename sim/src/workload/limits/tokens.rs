@@ -33,7 +33,8 @@ pub(super) fn permit(secret: &str) -> Call {
     Call { token: Some(secret.to_owned()), ..Call::new(acl::Request::Permit(Permission::WriteAgent)) }
 }
 
-/// Returns the write of a token that may read the agents' data, and may change it if `may_write` is set.
+/// Returns a request that creates or updates a token. The token has `agent` write access if `may_write` is true, and
+/// read access otherwise.
 pub(super) fn set(secret: &str, may_write: bool) -> acl::Request {
     let rules = format!("agent \"\" {{ policy = \"{}\" }}", if may_write { "write" } else { "read" });
     acl::Request::Set(NewToken { id: secret.to_owned(), kind: "client".to_owned(), rules, ..NewToken::default() })
@@ -89,7 +90,7 @@ pub(super) fn ttl(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Loses all lookups for a while, and checks when the down policy applies.
+/// Drops all token lookups for a while, and checks when the agent applies its ACL down policy.
 pub(super) fn outage(rng: &mut Rng) -> CheckOutcome {
     let (ttl, wait) = (millis(rng.between(1_000, 2_000)), millis(3_000));
     let when_down = *rng.pick(&[DownPolicy::Allow, DownPolicy::Deny, DownPolicy::ExtendCache]);
@@ -157,7 +158,8 @@ pub(super) fn unknown(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Revokes the token of a waiting call. An agent that caches the token notices at its first recheck after the TTL.
+/// Revokes a token while a call with that token is blocked. An agent that has cached the token must reject the call at
+/// the first periodic recheck after the token TTL expires.
 pub(super) fn revocation(rng: &mut Rng) -> CheckOutcome {
     let ttl_ms = *rng.pick(&[450, 1_600, 2_400, 8_500]);
     let mut lab = start(rng, Some(millis(ttl_ms)), DownPolicy::Deny)?;

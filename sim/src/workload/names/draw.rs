@@ -192,8 +192,8 @@ impl Draw<'_> {
         Registration { node, service: Some(service), checks }
     }
 
-    /// Returns a transaction that adds 60 instances of `db`. The service counts as large after five distinct batches of
-    /// instances.
+    /// Returns a transaction that registers one of five batches of `db` instances. Each batch has 60 instances. The
+    /// service counts as large once all five batches are registered.
     pub(super) fn crowd(&mut self) -> Request {
         let (node, part) = ("ext-crowd".to_owned(), self.rng.below(5));
         let service = |number| {

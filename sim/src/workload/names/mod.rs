@@ -50,8 +50,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of pending calls, which keeps calls from piling up during an outage.
 const MAX_OPEN_CALLS: usize = 24;
 
-/// The limit on consecutive results in catalog order. At this limit, the workload concludes that results are not
-/// shuffled.
+/// The threshold for detecting that query results are not shuffled. The check fails if this many consecutive results
+/// are in catalog order.
 const MAX_UNSHUFFLED: u32 = 40;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -183,8 +183,8 @@ impl Names {
     }
 }
 
-/// Completes an answer by using a simulated recursor. Checks that the answer gains exactly the addresses of its
-/// external hosts.
+/// Resolves the external host names in a DNS answer through a simulated recursor. Checks that the addresses of those
+/// hosts are added to the answer, and that nothing else changes.
 fn check_following(question: &Question, answer: Answer) -> CheckOutcome {
     let record = |name: &str, kind| {
         let data = match kind {

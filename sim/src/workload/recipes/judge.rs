@@ -41,7 +41,7 @@ counts! {
     }
 }
 
-/// A violation, with the affected guest and a key. The key's history explains the violation.
+/// A violation, with the affected guest program and the key whose history explains the violation.
 #[derive(Debug)]
 pub(super) struct Finding {
     pub(super) violation: Box<Violation>,

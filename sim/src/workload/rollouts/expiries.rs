@@ -1,5 +1,5 @@
-//! Checks the leader's timers with the sessions and lock delays that jobs leave behind. The timers must fire promptly
-//! in a fault-free period, and a session must not be renewed once the leader has begun to destroy it.
+//! Checks the leader's expiry timers, using the sessions and lock delays left over from jobs. The timers must fire
+//! promptly while there are no faults. A session must not be renewed once the leader has begun to destroy it.
 
 use std::collections::BTreeSet;
 
@@ -20,13 +20,13 @@ use crate::require;
 const SLACK: Duration = Duration::from_secs(3);
 /// The interval between two searches for overdue timers.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The size above which a log entry cannot be the expiry of a session.
+/// An upper bound on the size of a log entry that expires a session. The checker does not decode larger entries.
 const MAX_EXPIRY_BYTES: usize = 64;
 
 /// A checker for the expiry of sessions and lock delays.
 #[derive(Debug, Default)]
 pub(super) struct Expiries {
-    /// The sessions that have been renewed at the moment of their expiry.
+    /// The sessions that the checker has tried to renew just as the leader was expiring them.
     renewed: BTreeSet<SessionId>,
     next_search: Instant,
 }
@@ -73,8 +73,8 @@ impl Checker for Expiries {
         self.check_overdue(world)
     }
 
-    /// Records a late renewal that has succeeded. The session must then last for another period, which is possible
-    /// only if a new leader has discarded the expiry.
+    /// Records the successful renewal of a session that the leader had already begun to expire. The session must then
+    /// last for another TTL. This is possible only if a new leader has discarded the log entry for the expiry.
     fn handle_answer(&mut self, world: &mut World, _: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
         match (&call.call.request, answer) {
             (Request::Session(_), Answer::Reply(Ok(Response::Renewed(session))))

@@ -1,4 +1,5 @@
-//! Checks the parsers of remote execution. Each case draws a value whose meaning is known, often at a limit.
+//! Checks the parsers for remote execution. Each test case generates an input with a known expected result. The input
+//! is often at a limit.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +31,8 @@ pub(super) fn check(rng: &mut Rng) -> CheckOutcome {
     check_lines(rng)
 }
 
-/// Returns a key prefix, and the root of a job's keys under it. The root follows the rules of Go's `path.Join`.
+/// Generates a key prefix. Returns the prefix and the job's root key, which joins the prefix and the session ID as Go's
+/// `path.Join` does.
 fn draw_prefix(rng: &mut Rng, session: SessionId) -> (String, String) {
     let parts: Vec<&str> = (0..rng.below(5)).map(|_| *rng.pick(&["", ".", "..", "..", "a", "b.", "_rexec"])).collect();
     let prefix = parts.join("/");

@@ -15,7 +15,7 @@ use crate::require;
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
-/// A part of the message that must reject a case, or `None` if the case is valid.
+/// A substring of the expected error message, or `None` if the test case is valid.
 type Defect = Option<&'static str>;
 
 fn is_expected(error: Option<&String>, defect: Defect) -> bool {

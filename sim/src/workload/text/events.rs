@@ -18,10 +18,11 @@ use crate::require;
 const KEPT: usize = 256;
 /// The size limit of an event.
 const EVENT_BYTES: usize = 512;
-/// The filters of generated events. None has special characters, so each matches the texts that contain it.
+/// The filter patterns for generated events. The patterns have no special characters, so they act as substring matches.
 const FILTERS: [&str; 4] = ["", "", "a", "b"];
 
-/// Fires events that are too large, and events that must or must not reach the server that fires them.
+/// Fires oversized events, which must be rejected. On a server, also fires an event with random filters. The server
+/// must receive that event if and only if the filters match.
 pub(super) fn on_agent(rng: &mut Rng, number: u64, is_server: bool) -> Vec<Step> {
     let name = format!("e{number}");
     let fire = || Step::new("PUT", &format!("event/fire/{name}"));

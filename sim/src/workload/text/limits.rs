@@ -1,4 +1,5 @@
-//! Checks the validation of definitions and host names on both sides of each limit.
+//! Checks the validation of service definitions, check definitions and host names. The inputs lie just inside and just
+//! outside each limit.
 
 use lictor_core::api::agent::{CheckDefinition, Definitions, ServiceDefinition};
 use lictor_core::api::catalog::Weights;
@@ -17,7 +18,8 @@ const DEFINITION_BYTES: usize = 128 << 10;
 /// The number of follow-up questions that one DNS answer may cause.
 const QUESTIONS: usize = 32;
 
-/// Changes a valid service so that it is just valid, or just invalid if `excess` is 1. Returns the error for that case.
+/// Sets a random field of a valid service to a boundary value. The service stays valid if `excess` is 0, and becomes
+/// invalid if `excess` is 1. Always returns the error that the invalid variant must cause.
 fn strain_service(rng: &mut Rng, service: &mut ServiceDefinition, excess: usize) -> &'static str {
     let mut weigh = |passing, warning| service.details.get_or_insert_default().weights = Weights { passing, warning };
     let (case, step) = (rng.below(9), excess as i64);
@@ -44,7 +46,8 @@ fn strain_service(rng: &mut Rng, service: &mut ServiceDefinition, excess: usize)
     }
 }
 
-/// Like [`strain_service`], but completes an empty check.
+/// Fills in an empty check definition with boundary values. `excess` and the returned error have the same meaning as in
+/// [`strain_service`].
 fn strain_check(rng: &mut Rng, check: &mut CheckDefinition, excess: usize) -> &'static str {
     let (present, time) = ("x".repeat(1 - excess), Duration::from_secs(1));
     match rng.below(5) {

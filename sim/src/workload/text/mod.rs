@@ -61,7 +61,7 @@ struct Settings {
     /// The longest pause between two requests of a user.
     pause_ms: u64,
     /// Whether the agents enforce ACL rules for their own services and checks (`acl_enforce_version_8`). If so, the
-    /// users test these rules instead of the meaning of random rules.
+    /// workload tests this enforcement instead of testing what randomly generated rules allow.
     #[serde(default)]
     agent_rules: bool,
 }

@@ -111,7 +111,8 @@ enum Node {
 type State = (usize, Vec<Option<(usize, usize)>>);
 
 impl Node {
-    /// Returns the states in which a match can end, in order of preference. The match begins in the state `from`.
+    /// Matches this node against `subject`, starting in the state `from`. Returns all possible end states, in order of
+    /// preference.
     fn ends(&self, subject: &[char], from: &State) -> Vec<State> {
         let at = from.0;
         let mut ends = match self {

@@ -66,7 +66,8 @@ const INVALID_VARIABLES: [(&str, &str); 4] = [
     ("${match(x)}", "match takes a number, not 'x'"),
 ];
 
-/// Stores subjects as the notes of checks, and filters the checks with `matches`.
+/// Registers health checks whose notes hold the strings to match, and then filters the checks with the `matches`
+/// operator.
 pub(super) fn in_filters(rng: &mut Rng, number: u64) -> Vec<Step> {
     let (node, mut patterns, mut subjects) = (format!("ext-{number}"), Vec::new(), Vec::new());
     for _ in 0..4 {

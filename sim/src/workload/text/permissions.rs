@@ -31,7 +31,7 @@ impl Access {
     }
 }
 
-/// Success, or a part of the error message.
+/// The expected outcome of a request. An error holds a substring of the expected message.
 type Expected = Result<(), String>;
 
 #[derive(Clone, Debug)]
@@ -76,14 +76,14 @@ const UNREADABLE_CHECK: &str = "lacks write access to the service or node that o
 struct Probe {
     step: Step,
     expected: Expected,
-    /// Whether the request changes the registrations if it succeeds.
+    /// Whether a successful request changes the agent's registrations.
     changes: bool,
 }
 
 /// The registrations of one case, and the permissions of its token.
 struct Case {
-    /// Two registered services, followed by two that do not exist. The IDs of the first and the third start with the
-    /// name of the first.
+    /// Two registered services, followed by two that do not exist. The IDs of `services[0]` and `services[2]` both
+    /// start with the name of `services[0]`.
     services: [Service; 4],
     /// The ID of a critical node check.
     node_check: String,
@@ -232,8 +232,8 @@ impl Case {
         (is_harmless || expected.is_err()).then_some(Probe { step, expected, changes: true })
     }
 
-    /// Returns a step that reads the health of the first service. The failing node check must count even if the token
-    /// may not see which check it is.
+    /// Returns a step that reads the health of the first service. The failing node check must make the service
+    /// unhealthy, even if that check is hidden from the token.
     fn read_health(&self, rng: &mut Rng, next: Vec<Step>) -> Step {
         let [own, other, ..] = &self.services;
         let (path, expected) = match rng.one_in(2) {
@@ -255,7 +255,8 @@ impl Case {
     }
 }
 
-/// Returns the ID, possibly in uppercase if the request will be denied.
+/// Returns `id`, randomly converted to uppercase. The conversion happens only if the token lacks write access to
+/// `owner`, in which case the request will be denied.
 fn in_any_case(rng: &mut Rng, id: &str, owner: &Service) -> String {
     if owner.access < Access::Write && rng.one_in(2) { id.to_uppercase() } else { id.to_owned() }
 }
@@ -280,7 +281,8 @@ fn use_builtin_service(rng: &mut Rng, is_server: bool) -> Step {
     expect(Step::new(method, &format!("agent/service/{path}")), expected.map_err(str::to_owned), Vec::new())
 }
 
-/// Registers two services and a node check, and sends requests about them until one changes the registrations.
+/// Registers two services and a node check, and then sends random requests for them. Stops after the first request that
+/// changes a registration.
 pub(super) fn on_agent(rng: &mut Rng, number: u64, config: &Config) -> Vec<Step> {
     let mut access = || *rng.pick(&[Access::Deny, Access::Read, Access::Write, Access::Write]);
     let (own, other, node, agent) = (access(), access(), access(), access());

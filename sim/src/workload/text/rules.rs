@@ -167,7 +167,8 @@ impl Rules {
         format!("{byte_order_mark}{}", hcl::print(rng, self.language, &self.tree))
     }
 
-    /// Returns whether a rule matches by prefix. A token's rules all match by prefix if none of them uses `_prefix`.
+    /// Returns whether a rule matches by prefix. Normally, only `_prefix` rules do. However, if a token's inline rules
+    /// never use `_prefix`, they all match by prefix.
     fn is_for_prefix(&self, rule: &Rule) -> bool {
         rule.has_suffix || !self.is_policy && !self.rules.iter().any(|other| other.has_suffix)
     }

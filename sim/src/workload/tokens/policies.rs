@@ -62,8 +62,8 @@ fn draw_links<T>(rng: &mut Rng, table: &BTreeMap<Uuid, (String, T)>) -> Vec<Link
     table.values().filter(|_| rng.one_in(2)).map(|(name, _)| Link { id: Uuid::nil(), name: name.clone() }).collect()
 }
 
-/// The earliest and the latest estimate of the wall-clock time at which the simulation started. Each reading of an
-/// agent's clock yields one estimate.
+/// The range of estimates for the simulation's start time, in wall-clock time. Each reading of an agent's clock yields
+/// one estimate.
 #[derive(Debug, Default)]
 pub(super) struct WallClocks(Option<(Duration, Duration)>);
 

@@ -435,8 +435,9 @@ impl TokenClients {
     }
 }
 
-/// Returns a candidate index that explains a response. If later checks depend on the read, returns the lowest such
-/// index. Otherwise, any index will do, so the search starts at the highest index, which is fastest.
+/// Returns a candidate index at which the store's state matches a response, according to `fits`. If later checks depend
+/// on the read, returns the lowest such index. Otherwise, any match will do, so the function searches from the highest
+/// index down, which is faster.
 fn find(candidates: &BTreeSet<Index>, open: &OpenCall, fits: impl Fn(&Index) -> bool) -> Option<Index> {
     if low(open) == open.floor {
         candidates.iter().copied().find(|at| fits(at))

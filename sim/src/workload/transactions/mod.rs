@@ -48,7 +48,8 @@ const MAX_OPEN_CALLS: usize = 12;
 /// The node that all sessions belong to. No transaction changes this node.
 const OWNER: &str = "ext-owner";
 
-/// A key that sessions compete for. These sessions have a lock delay. The simulator's lock model checks this key.
+/// The key for testing lock delays. Sessions with a lock delay compete for this key, and the simulator's lock model
+/// checks the results.
 const DELAYED_KEY: &str = "txn-delayed";
 
 /// A key whose value is `LARGE_BYTES` long.

@@ -27,8 +27,7 @@ const MAX_PAST_STATES: usize = 1_000;
 /// because a delayed write may take effect between any two other writes.
 const MAX_POSSIBLE_STATES: usize = 16;
 
-/// The size of the deduplication window. A new state is compared with this many recent states before it is added to the
-/// past states.
+/// The number of recent entries in `User::past` that are searched for a duplicate before a new state is added.
 const DEDUP_WINDOW: usize = 32;
 
 /// A possible current state of a user's data.

@@ -63,7 +63,7 @@ fn registration_is_in_the_catalog_once_answered() {
     assert_eq!(checks(&mut cluster), []);
 }
 
-/// A registration that was not acknowledged may or may not survive a crash.
+/// Checks that an acknowledged registration survives a crash. An unacknowledged registration may be lost.
 #[test]
 fn registration_is_durable_once_answered() {
     let mut lost = 0;

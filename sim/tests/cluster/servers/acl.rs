@@ -54,7 +54,8 @@ fn with_client(seed: u64, acl: Config) -> Cluster {
     cluster
 }
 
-/// A call made right after startup either waits or fails with "no leader".
+/// Checks that a new leader reports itself only after it has created the initial tokens and registered its node. Until
+/// then, a call either waits or fails with "no leader".
 #[test]
 fn leader_is_reported_only_after_its_tokens_and_node_exist() {
     let mut cluster = Cluster::new(1);
@@ -85,7 +86,8 @@ fn leader_is_reported_only_after_its_tokens_and_node_exist() {
     }
 }
 
-/// The token does not exist yet when an agent first syncs its registrations.
+/// Checks that an agent syncs its registrations soon after the leader creates the agent's ACL token. The first sync
+/// attempt happens before that token exists.
 #[test]
 fn first_registrations_are_synced_as_soon_as_the_token_exists() {
     let mut cluster = Cluster::new(1);

@@ -200,7 +200,8 @@ fn mismatched_expectations_prevent_bootstrap() {
     assert_eq!(bootstraps(&cluster), 0);
 }
 
-/// The bootstrapper crashes, and the other servers cannot know whether it bootstrapped the cluster before the crash.
+/// Checks that a server keeps its pledge (its promise to join a proposed cluster) until the crashed proposer is forced
+/// to leave. The server cannot know whether the proposer bootstrapped the cluster before the crash.
 #[test]
 fn pledge_lasts_until_its_bootstrapper_is_forced_out() {
     let mut cluster = Cluster::new(1);
@@ -258,7 +259,8 @@ fn existing_cluster_prevents_bootstrap() {
     assert_eq!((bootstraps(&cluster), cluster.clusters().len()), (1, 1));
 }
 
-/// A proposal that was withdrawn long ago may arrive late.
+/// Checks that a server keeps its pledge (its promise to join a proposed cluster) when an old, withdrawn proposal
+/// arrives late.
 #[test]
 fn pledge_survives_an_outdated_proposal() {
     let mut cluster = Cluster::new(1);

@@ -94,7 +94,8 @@ fn calls_without_servers_fail_after_a_timeout() {
     assert_eq!(cluster.take_reply(write).map(|(_, reply)| reply), Some(DONE));
 }
 
-/// Servers elect a new leader before gossip notices that the old one failed.
+/// Checks that a client agent's writes resume soon after the leader fails. The servers elect a new leader before gossip
+/// detects the failure, so the client agent must not wait for gossip.
 #[test]
 fn writes_resume_soon_after_leader_loss() {
     for seed in 0..6 {
@@ -195,7 +196,8 @@ fn blocking_query_stays_with_its_server() {
     }
 }
 
-/// The servers still reach each other, so the leader does not change.
+/// Cuts a client agent off from the leader, and checks that the agent's calls go through other servers. The servers
+/// still reach each other, so the leader does not change.
 #[test]
 fn unreachable_leader_is_called_through_other_servers() {
     for seed in 0..4 {
@@ -246,7 +248,8 @@ fn shutdown_error_distinguishes_forwarded_writes_from_reads() {
     assert!(!cluster.agent(follower).has_unfinished());
 }
 
-/// A server whose agent thread is stuck keeps answering from its last published view.
+/// Checks that a leader's published view stops claiming leadership once the view is outdated. This matters if the agent
+/// thread is stuck, because the server then keeps answering from its last view.
 #[test]
 fn stale_view_stops_reporting_itself_as_leader() {
     let cluster = three_servers(4);

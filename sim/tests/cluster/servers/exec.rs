@@ -144,7 +144,8 @@ fn event_for_other_nodes_starts_nothing() {
     assert_eq!((cluster.child_actions().len(), names(&found(&mut cluster, &place))), (0, vec!["job"]));
 }
 
-/// A restarted agent receives recent events again, and anyone may fire another event for the same job.
+/// Checks that an agent runs a job only once, even if the job's event arrives again. A restarted agent receives recent
+/// events again, and anyone may fire another event for the same job.
 #[test]
 fn job_runs_once_despite_restart_and_repeated_event() {
     let mut cluster = with_runner(3);
@@ -190,7 +191,8 @@ fn destroyed_session_terminates_the_command() {
     assert_eq!(cluster.agent(ME).open_calls(), (0, 0));
 }
 
-/// The coordinator is gone, so the session is not renewed.
+/// Checks that an agent terminates a command when the job's session expires. The test never renews the session, as if
+/// the coordinator had died.
 #[test]
 fn expired_session_terminates_the_command() {
     let mut cluster = with_runner(5);
@@ -244,7 +246,8 @@ fn leaving_agent_terminates_its_commands() {
     assert!(exit.is_none_or(|(_, value)| &value[..] == b"-1"), "as long as there is time, it is told");
 }
 
-/// The runtime sends `StepDown` to an agent before it shuts the agent down.
+/// Checks that an agent terminates its commands on `StepDown`, and reports their exit codes. The runtime sends
+/// `StepDown` before it shuts the agent down.
 #[test]
 fn stopping_agent_terminates_its_commands_and_reports_their_exit() {
     let mut cluster = with_runner(8);

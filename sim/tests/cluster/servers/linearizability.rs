@@ -109,7 +109,8 @@ fn run_seeds(seeds: std::ops::Range<u64>) {
     }
 }
 
-/// A new leader needs disk space for its first log entry before it can answer any call.
+/// Checks that a new leader serves reads even though all disks are full. The leader must still find space for its first
+/// log entry, because it cannot answer any call without that entry.
 #[test]
 fn new_leader_serves_reads_with_full_disks() {
     let mut cluster = small_servers(1);

@@ -134,7 +134,8 @@ fn extreme_autopilot_settings_do_no_harm() {
     }
 }
 
-/// The processes are suspended (SIGSTOP) while their clocks keep running.
+/// Suspends all servers while their clocks keep running, as SIGSTOP does. After resuming, the leader must not remove a
+/// server for having been silent.
 #[test]
 fn suspended_leader_removes_no_servers() {
     let mut cluster = start_cluster(1);

@@ -145,8 +145,9 @@ fn newcomer_with_a_conflicting_name_gets_no_calls() {
     assert_eq!(value(&cluster.ask_in(14, "dc1", get("k", Consistency::Default))).as_deref(), Some("right"));
 }
 
-/// The newcomer's datacenter gets its ID during the join. At that point, the newcomer knows only a few members and can
-/// gossip the ID only to them.
+/// Checks that all servers soon report a newcomer that claims an existing datacenter name at startup. The newcomer's
+/// datacenter gets its ID during the join. At that point, the newcomer can gossip the ID only to the few members that
+/// it knows.
 #[test]
 fn conflicting_newcomer_that_joins_at_startup_is_reported_soon() {
     let mut cluster = with_known_ids(7);
@@ -196,7 +197,8 @@ fn rebuilt_datacenter_regains_its_name_once_its_id_is_configured() {
     assert_eq!(cluster.servers_of(12, "dc1"), [peer_id(NEWCOMER)].into());
 }
 
-/// The new server does not know the other servers, but they have its address in `retry_join`.
+/// Replaces all servers of `dc1` with one new server that knows no other servers. The servers of `dc2` must find the
+/// new server through their `retry_join` addresses.
 #[test]
 fn datacenter_with_replaced_servers_is_found_through_retry_join() {
     let joins = |config: &mut Config| {

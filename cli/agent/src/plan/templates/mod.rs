@@ -67,8 +67,10 @@ fn addresses() -> Vec<InterfaceAddress> {
 /// The placeholder output of a template that matches no address. This string cannot occur in a setting.
 const NOTHING: &str = "\0";
 
-/// Expands the templates in `text`. A template that matches no address expands to nothing. Fails if the result contains
-/// no address at all. Also fails if a template without a match has a suffix, such as a port.
+/// Expands the templates in `text`. A template that matches no address expands to an empty string.
+///
+/// Fails if the whole result is empty. Also fails if an empty expansion is attached to other text, such as a `:8301`
+/// port suffix.
 fn fill(text: &str, addresses: &[InterfaceAddress]) -> Result<String, String> {
     let named = |why: String| format!("cannot expand the template {text}: {why}");
     let filled = syntax::parse(text).and_then(|nodes| Runner::new(addresses).run(&nodes)).map_err(named)?;

@@ -12,20 +12,20 @@ use crate::peers::rpc::Forward;
 #[derive(Debug, Default)]
 pub(crate) struct Deduplication {
     writes: SeenWrites,
-    /// The calls that any server may handle. These calls carry no term.
+    /// The recently seen calls that were addressed to any server, rather than to the leader of a specific term.
     to_any_server: SeenCalls,
     /// The replies to the latest forwarded keyring changes, oldest first.
     key_replies: VecDeque<(Caller, Reply)>,
 }
 
 impl Deduplication {
-    /// Returns `true` only if this write has certainly not been accepted before.
+    /// Returns `true` only if the forwarded write is certainly not a duplicate.
     ///
-    /// If the result is `false`, the caller must not reply. Even a "not the leader" reply would be wrong if the
+    /// If the result is `false`, this server must not reply. Even a "not the leader" reply would be wrong if the
     /// original write took effect.
     ///
-    /// A write may also be addressed to a term that this server led before a restart. Such a write gets no reply
-    /// either. Its sender learns about the next leader instead.
+    /// The result is also `false` for a write addressed to a term that this server led before it restarted. The sender
+    /// gets no reply, and eventually learns of the next leader.
     pub(crate) fn is_new(&mut self, from: PeerId, forward: &Forward, raft: &RaftView<'_>) -> bool {
         if forward.term == ANY_SERVER {
             return self.to_any_server.is_new(from, forward.origin, forward.id);
@@ -71,8 +71,8 @@ struct SeenWrites {
     total: usize,
 }
 
-/// The writes received from a single run of one agent. Their IDs increase, but the writes may arrive slightly out of
-/// order.
+/// The IDs of the writes that one agent process has forwarded. A restarted agent gets a separate record. IDs are
+/// assigned in increasing order, but the writes may arrive slightly out of order.
 #[derive(Debug, Default)]
 struct SeenFromOrigin {
     /// The low-water mark. All calls up to this ID count as seen.
@@ -101,8 +101,8 @@ impl SeenWrites {
         true
     }
 
-    /// Finds the agent run with the most entries, and drops the older half of those entries. The run's `floor` is
-    /// raised, so the dropped writes still count as seen.
+    /// Frees memory by forgetting the older half of the write IDs from the sender that has the most. The sender's
+    /// `floor` is raised, so the forgotten writes still count as seen.
     fn halve_largest_origin(&mut self) {
         let Some(most) = self.by_origin.values_mut().max_by_key(|seen| seen.above.len()) else { return };
         let half = most.above.len().div_ceil(2);
@@ -113,8 +113,8 @@ impl SeenWrites {
     }
 }
 
-/// The most recent non-idempotent calls that carry no term. These calls cannot be forgotten when the term changes, so
-/// their number is capped instead.
+/// The deduplication record for non-idempotent calls that any server may handle. These calls are not tied to a term, so
+/// the record cannot be cleared when the term changes. Instead, it keeps only a fixed number of recent calls.
 #[derive(Debug, Default)]
 struct SeenCalls {
     known: BTreeSet<(PeerId, u64, CallId)>,

@@ -46,8 +46,8 @@ fn check_key(limits: &Limits, request: &kv::Request) -> Result<(), Error> {
 }
 
 impl Limits {
-    /// The highest supported [`value_bytes`](Self::value_bytes). Snapshot transfers impose this limit. A large value
-    /// gets its own snapshot chunk, and all in-flight chunks must fit in half of the connection's send queue.
+    /// The highest supported [`value_bytes`](Self::value_bytes). The limit comes from snapshot transfers: a large value
+    /// is sent as a single chunk, and all in-flight chunks must fit in half of the connection's send queue.
     pub const MAX_VALUE_BYTES: usize = 4 << 20;
 
     /// The highest supported [`txn_bytes`](Self::txn_bytes). A transaction is a single log entry and is never split

@@ -57,7 +57,8 @@ use crate::state::store::StoreChange;
 use crate::state::watch::{Interest, StreamWatch, Watches};
 use crate::time::{Deadlines, Instant};
 
-/// The placeholder term that marks a forwarded call as not leader-only. Any server may handle such a call.
+/// The sentinel term for a forwarded call that any server may handle. Calls that need the leader carry the leader's
+/// term instead.
 pub(super) const ANY_SERVER: Term = Term(0);
 
 /// The originator of a call. The reply is sent to this caller.
@@ -74,8 +75,8 @@ pub(super) enum Caller {
 }
 
 impl Caller {
-    /// Returns whether the caller is another agent in this datacenter. Such an agent must find the leader itself if its
-    /// call names a term.
+    /// Returns whether the caller is another agent in this datacenter. If such an agent mistakes this server for the
+    /// leader, its call is rejected instead of forwarded, and the agent must find the leader itself.
     pub(super) const fn is_neighbour(self) -> bool {
         matches!(self, Self::Peer { remote: false, .. })
     }
@@ -173,7 +174,7 @@ struct Offloaded {
     ticket: Ticket,
     /// The call's sequence number in the queue. A restarted call gets a new number.
     turn: u64,
-    /// The store's visible index, as seen by the task.
+    /// The index of the store state that the background task reads.
     index: Index,
     /// Whether the caller's permissions have changed since the task began.
     has_new_rules: bool,
@@ -268,7 +269,7 @@ impl Calls {
         self.open.get_mut(&ticket).map(Box::as_mut)
     }
 
-    /// Records a step of a call for the metrics.
+    /// Updates the metrics for an open call by passing the call to `note`. Does nothing if the call is closed.
     pub(super) fn note(&mut self, ticket: Ticket, note: fn(&mut Activity, &OpenCall)) {
         if let Some(open) = self.open.get(&ticket) {
             note(&mut self.activity, open);
@@ -436,7 +437,7 @@ impl Calls {
         !self.woken.is_empty() && self.queued.is_empty()
     }
 
-    /// Returns whether any long read is queued.
+    /// Returns whether any expensive read is queued.
     pub(super) fn has_queued(&self) -> bool {
         !self.queued.is_empty()
     }
@@ -446,8 +447,7 @@ impl Calls {
         self.queued.first_key_value().filter(|_| self.offloaded.is_none()).map(|((_, ticket), ())| *ticket)
     }
 
-    /// Records that a background task is evaluating the first queued read. `index` is the store's visible index, as
-    /// seen by the task.
+    /// Records that a background task is evaluating the first queued read. The task reads the store as of `index`.
     pub(super) fn begin_offloaded(&mut self, ticket: Ticket, index: Index) {
         let Some(&Stage::Queued(turn)) = self.get(ticket).map(|open| &open.stage) else {
             unreachable!("only a queued read is offloaded");

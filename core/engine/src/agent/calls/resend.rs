@@ -32,8 +32,9 @@ pub(crate) struct Attempt {
     pub(crate) give_up: Instant,
     /// The current timeout.
     pub(crate) resend: Duration,
-    /// Whether the message only asks for the server's [run ID](crate::rpc::Forward::run). Such a message carries no run
-    /// ID, and the server replies with its run ID without executing the call.
+    /// Whether this attempt only asks for the server's [run ID](crate::rpc::Forward::run), which changes when the
+    /// server restarts. The agent asks by omitting the ID from the message. The server then replies with the ID instead
+    /// of executing the call.
     pub(crate) is_inquiry: bool,
     /// The server's run ID as sent in the message, or 0 if the message has none.
     pub(crate) run: u64,
@@ -55,8 +56,8 @@ pub(crate) struct Silence {
     pub(crate) is_slow: bool,
     /// Whether the call is safe to send again.
     pub(crate) may_repeat: bool,
-    /// Whether the call is for a remote datacenter that has gone silent. Silent means that none of its servers has sent
-    /// a message recently. The threshold equals the timeout for finding a leader.
+    /// Whether the call is for a remote datacenter from which no server has sent a message recently. The time limit is
+    /// the same as for finding a leader.
     pub(crate) is_datacenter_silent: bool,
 }
 

@@ -1,13 +1,13 @@
-//! Token resolution for agents that do not hold the authoritative copy of the tokens. These are client agents, and
+//! Token resolution for agents that do not hold the authoritative copy of the ACL tokens. These are client agents, and
 //! servers in secondary datacenters.
 //!
-//! An answer from the primary datacenter is valid for `acl.token_ttl`. The TTL starts when the primary knew the answer
-//! to be current, not when the answer arrives. A lagging server or another agent's cache therefore cannot extend the
-//! TTL by relaying the answer late.
+//! An answer from the primary datacenter is cached for `acl.token_ttl`. The TTL counts from the time at which the
+//! answer was known to be current in the primary datacenter. An answer that arrives late, through a lagging server or
+//! another agent's cache, therefore does not stay valid any longer.
 //!
-//! If no server responds, the down policy applies. The `extend-cache` policy uses the cached answer or the local
-//! replica, whichever is newer. During such an outage the agent probes the servers continuously, and accepts known
-//! tokens without waiting.
+//! If no server responds, `acl.down_policy` applies. The `extend-cache` policy uses the cached answer or the locally
+//! replicated token, whichever is newer. During such an outage the agent probes the servers continuously, and accepts
+//! known tokens without waiting.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,26 +27,28 @@ use crate::time::{Duration, Instant};
 /// How long a call waits for its token to be resolved.
 const WAIT: Duration = Duration::from_secs(3);
 
-/// The token resolution timeout on a client agent in a secondary datacenter. It is longer than [`WAIT`], because the
-/// agent's server falls back to its replica only after `WAIT` has elapsed.
+/// The token resolution timeout on a client agent in a secondary datacenter. The agent asks a local server, which waits
+/// up to [`WAIT`] for the primary datacenter before it falls back to its replicated tokens. This timeout must therefore
+/// be longer than `WAIT`.
 const RELAYED_WAIT: Duration = Duration::from_secs(4);
 
 /// The minimum interval between two probes, and between two attempts to resolve the same token.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The delay before a probe that is due immediately. The delay is not zero, because the current batch may already have
-/// sent its calls.
+/// The delay for a probe that should be sent as soon as possible. The delay is not zero, because the current batch may
+/// already have sent its calls.
 const SOON: Duration = Duration::from_millis(1);
 
-/// The sentinel age that marks a fallback answer. While the primary datacenter is unreachable, servers in secondary
-/// datacenters give such answers from their local data.
+/// A sentinel value for `last_contact` in the reply to a token lookup. It means that a server in a secondary datacenter
+/// could not reach the primary datacenter, and answered from its local data.
 pub(crate) const FALLBACK_AGE: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The limits of the cache for known tokens. A token is known if it exists or once existed.
 const MAX_KNOWN: usize = 16_384;
 const MAX_KNOWN_BYTES: usize = 64 << 20;
 
-/// The limits of the caches for unknown and for unresolved tokens. Any client can fill these caches.
+/// The maximum number of entries in each of two caches: one for tokens that do not exist, and one for tokens whose
+/// lookup failed. Any client can fill these caches by sending made-up tokens.
 const MAX_UNKNOWN: usize = 1024;
 const MAX_UNKNOWN_BYTES: usize = 1 << 20;
 
@@ -82,7 +84,7 @@ pub(crate) struct Question {
     /// Whether only the leader may answer.
     of_leader: bool,
     asked: Instant,
-    /// The state of the replica when the request was sent.
+    /// The state of this server's replicated tokens when the request was sent.
     mark: ReplicaMark,
     /// The fingerprint of the cached token. If it still matches, the server need not send the token again.
     known: Option<u64>,
@@ -107,10 +109,11 @@ pub(crate) struct Answer {
     known_leader: bool,
     /// The time at which the answer was known to be current.
     valid_at: Instant,
-    /// The time at which the answer arrived. The answer always counts as valid at this exact instant, even if it has
-    /// already expired. This lets the waiting calls proceed.
+    /// The time at which the answer arrived. Even an answer that arrives already expired counts as valid at this
+    /// instant, so that the calls waiting for it can proceed.
     received_at: Instant,
-    /// The state of the replica when the request was sent.
+    /// The state of this server's replicated tokens when the request was sent. The answer is outdated if replication
+    /// has changed the token since then.
     mark: ReplicaMark,
     /// Whether a server has rejected the token as unknown since this answer arrived. If so, the answer counts as
     /// expired.
@@ -151,13 +154,13 @@ pub(crate) struct KnownTokens {
     unknown: TokenCache<Answer, MAX_UNKNOWN, MAX_UNKNOWN_BYTES>,
     /// The tokens that could not be resolved, with the time of the failure.
     unresolved: TokenCache<Instant, MAX_UNKNOWN, MAX_UNKNOWN_BYTES>,
-    /// The tokens whose answers await the leader's confirmation. Each value is the fallback answer, which is used if
-    /// the leader does not respond.
+    /// The tokens that are being looked up a second time, on the leader. Each value is the answer from the first
+    /// lookup, if that answer is usable. It is accepted if the leader does not respond.
     awaiting_leader: BTreeMap<String, Option<Answer>>,
     outage: Option<Outage>,
     last_answer: Option<Instant>,
-    /// The log index from which the replica is usable. After startup, this server must apply its log up to this index
-    /// first. This is `None` until the server knows a leader.
+    /// The log index that this server must apply after startup before it may use its replicated tokens. This is `None`
+    /// until the server knows a leader.
     pub(crate) replica_valid_from: Option<Index>,
 }
 
@@ -189,11 +192,10 @@ impl KnownTokens {
         self.cached(id).filter(|answer| answer.received_at == now)
     }
 
-    /// Returns whether the servers count as unreachable for this token. If so, a call with the token proceeds without
-    /// querying them.
+    /// Returns whether to skip the lookup of this token because the servers appear to be unreachable.
     ///
-    /// The outage may have just ended. The agent therefore always makes one attempt to resolve a token before it
-    /// rejects the token or applies the down policy.
+    /// An outage may have just ended. The agent therefore always tries one lookup before it rejects a token or applies
+    /// the down policy.
     pub(crate) fn is_unreachable(&self, sources: Sources<'_>, id: &str) -> bool {
         let has_failed = self.unresolved.get(id).is_some_and(|at| self.outage.is_some() || sources.now < *at + RETRY);
         has_failed
@@ -216,7 +218,8 @@ impl KnownTokens {
         self.known.get(id).or_else(|| self.unknown.get(id))
     }
 
-    /// Returns a token's permissions according to [`knowledge`](Self::knowledge).
+    /// Returns a token's permissions for the `extend-cache` down policy. They come from the newest local information
+    /// (see [`knowledge`](Self::knowledge)).
     fn extended(&self, sources: Sources<'_>, id: &str) -> Option<Result<Authority, Error>> {
         let config = sources.config;
         match self.knowledge(sources, id) {
@@ -350,8 +353,8 @@ impl KnownTokens {
         }
     }
 
-    /// Stops waiting for a token to be resolved. Accepts the unconfirmed answer if there is one. Otherwise the down
-    /// policy applies to the token.
+    /// Stops waiting for a token lookup. If a server has given a usable answer that the leader has not confirmed yet,
+    /// accepts that answer. Otherwise the down policy applies to the token.
     fn give_up(&mut self, sources: Sources<'_>, id: &str) {
         match self.awaiting_leader.get(id).cloned().flatten() {
             Some(answer) => {

@@ -23,8 +23,9 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Autopilot {
     next_check: Instant,
-    /// The start of the current period of on-time health checks. Before then, this server may itself have been paused,
-    /// which would explain any lack of contact with other servers.
+    /// The time since which this leader has run without stalling. It is reset when a health check runs at least an
+    /// election timeout late. Other servers are not blamed for a lack of contact before this time, because the leader
+    /// itself may have been paused.
     awake_since: Instant,
     seen: BTreeMap<PeerId, Seen>,
     /// The followers that were behind at the last check. Each value holds the follower's match index and the time when
@@ -222,14 +223,17 @@ pub(in crate::agent) fn event_of(change: Change, raft: &RaftView<'_>, pool_view:
     })
 }
 
-/// Returns the membership change that is due. Autopilot keeps the number of voters odd where possible, because the
-/// extra voter in an even number adds no fault tolerance. `expected` is the desired number of voters, or 0 if it is
-/// unknown. Dead voters in excess of `expected` are removed.
+/// Returns the next promotion or removal of a server, if one is needed. `expected` is the desired number of voters, or
+/// 0 if it is unknown.
 ///
-/// If `expected` is unknown, an odd number of voters is ambiguous: two dead voters may already have been replaced, or
-/// may still need replacements. Autopilot avoids this state while any voter is unresponsive and possibly dead. It
-/// postpones any promotion that would make the number odd, until that voter recovers or is declared dead. A dead voter
-/// is always removed while the number is even.
+/// Autopilot prefers an odd number of voters, because one more voter adds no fault tolerance. It removes a dead voter
+/// if the number of voters is even, if the number exceeds a known `expected`, or if a replacement is `waiting`. A
+/// healthy quorum must remain.
+///
+/// If `expected` is unknown, an odd number is ambiguous. Five voters, two of them dead, could be a repaired
+/// three-server cluster or a five-server cluster that needs replacements. To avoid that state, autopilot does not
+/// promote to an odd number while a voter is unresponsive. It waits until that voter recovers, or is declared dead and
+/// removed.
 fn due(
     members: &Configuration,
     conditions: &BTreeMap<PeerId, Condition>,
@@ -336,9 +340,9 @@ mod tests {
     }
 
     proptest! {
-        /// Servers lose their disks and rejoin under new IDs. Failures and catch-ups are noticed after arbitrary
-        /// delays, and some servers are temporarily slow. In the end the number of voters is unchanged, and all voters
-        /// are alive.
+        /// Checks that replacing servers leaves the cluster with its original number of voters, all of them alive. In
+        /// the test, servers lose their disks and rejoin under new IDs, and some servers are temporarily slow.
+        /// Autopilot notices failures and catch-ups after arbitrary delays.
         #[test]
         fn replacing_servers_keeps_the_number_of_voters(
             voter_total in 3_u64..8,

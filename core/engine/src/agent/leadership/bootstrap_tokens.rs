@@ -23,7 +23,8 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(super) struct BootstrapTokens {
     /// The tokens that should exist. Empty if access control is disabled or another datacenter stores the tokens.
     wanted: Vec<Token>,
-    /// The store's restore index at the last check, or `None` before the first check.
+    /// The value of `Store::restored_at` when the built-in tokens were last checked, or `None` before the first check.
+    /// A snapshot restore changes that value and triggers another check.
     checked_at_restore: Option<Index>,
     missing: Vec<Token>,
     /// The number of `missing` tokens that have been proposed in the current attempt.
@@ -31,8 +32,8 @@ pub(super) struct BootstrapTokens {
     due: Option<Instant>,
     /// The wall-clock time of the election.
     elected: Duration,
-    /// Whether a warning about a recreated management token is pending. It is set if the cluster already had tokens but
-    /// the management token was missing.
+    /// Whether the initial management token is being recreated in a cluster that already had tokens. If so, the
+    /// operator is warned once the token is stored.
     is_recreating: bool,
 }
 

@@ -29,7 +29,8 @@ pub(super) struct CommitMonitor {
     failure: Option<CommitFailure>,
     /// The failure that was last reported to the operator.
     reported: Option<CommitFailure>,
-    /// The time of the next observation. It applies while entries are uncommitted or a failure persists.
+    /// When the monitor next checks whether the leader can commit. This timer runs only while there are uncommitted
+    /// entries or an ongoing failure.
     next_check: Instant,
 }
 
@@ -61,8 +62,8 @@ impl CommitMonitor {
         self.failure.as_ref()
     }
 
-    /// Returns the commit failure, but only after the pending entries have waited for an election timeout. Until then
-    /// they may still commit, because a nearly full disk may have had space for small entries.
+    /// Returns the reason why the entries already in the log cannot commit. Returns `None` until they have waited for
+    /// an election timeout, because small entries may still have fit on a nearly full disk.
     pub(super) fn failure_of_pending(&self, config: &Config) -> Option<&CommitFailure> {
         self.failure().filter(|_| self.stalled_for >= config.raft.election_timeout)
     }
@@ -115,9 +116,9 @@ impl CommitMonitor {
 
     /// Returns whether this leader should step down because its followers' disks are full.
     ///
-    /// A leader cannot serve reads until its first entry is committed. That entry cannot commit if the followers have
-    /// no space for the entries before it. Stepping down lets one of the followers be elected instead, and that
-    /// follower's first entry always fits.
+    /// A new leader cannot serve reads until it commits the first entry of its term. It cannot do so if the followers
+    /// have no space for the earlier entries that they are missing. Stepping down lets a follower with a shorter log
+    /// take over. That server needs to replicate only the first entry of its own term, which always fits.
     pub(super) fn should_step_aside(&self, config: &Config, raft: &RaftView<'_>) -> bool {
         let answers = |id: &PeerId| raft.responsive_follower(*id, config.raft.election_timeout).is_some();
         !raft.is_caught_up

@@ -16,8 +16,8 @@ const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
 /// The state of the leader's key history task.
 #[derive(Debug, Default)]
 pub(super) struct HistoryTask {
-    /// Whether commands need stamps. They do if history is enabled, or if an entry that is not applied yet may enable
-    /// it.
+    /// Whether commands must be stamped with their time and author. This is true if key history is enabled, or if a
+    /// pending log entry may enable it.
     is_stamping: bool,
     /// The log index of the most recent entry that enables history. Only entries from this term count.
     enabled_at: Index,
@@ -49,13 +49,13 @@ impl HistoryTask {
 }
 
 impl Leadership {
-    /// Returns whether commands that may change keys need a stamp.
+    /// Returns whether commands that may change keys must be stamped with their time and author.
     pub(in crate::agent) fn is_stamping(&self) -> bool {
         self.tasks.as_ref().is_some_and(|tasks| tasks.history.is_stamping)
     }
 
-    /// Records that the log entry at `index` enables history. Later entries need stamps even before that entry is
-    /// applied.
+    /// Records that the log entry at `index` enables key history. Later commands must be stamped with their time and
+    /// author, even before that entry is applied.
     pub(in crate::agent) fn note_history_enabled(&mut self, index: Index) {
         if let Some(tasks) = &mut self.tasks {
             (tasks.history.is_stamping, tasks.history.enabled_at) = (true, index);

@@ -1,11 +1,10 @@
-//! Runs the expiry clock and deletes keys whose TTL has elapsed. The expiry clock is a replicated clock that leaders
-//! advance by writing readings to the log.
+//! Deletes keys whose TTL has elapsed. TTLs are measured on the expiry clock, a replicated clock that the leader
+//! advances by writing timestamps (readings) to the log.
 //!
-//! A key never expires early. Between two readings in the log, the expiry clock never advances by more than the real
-//! time that has passed:
+//! A key never expires early, because the expiry clock never advances by more than the real time between two readings:
 //!
-//! - Every server remembers when it applied the latest reading. The reading was taken before that moment, so a new
-//!   leader can safely continue from there. No time is lost in an election.
+//! - A new leader continues from the latest reading, and adds the time since it applied that reading. This is safe
+//!   because a reading is taken before it is applied. The time spent in an election therefore still counts.
 //! - Elapsed time is measured on the monotonic clock and reduced by the permitted clock drift.
 //! - A restarted server does not know how long it was down, and counts that time as zero. The leader writes a reading
 //!   at regular intervals, so a restart of all servers delays expiry by little more than the downtime.
@@ -30,8 +29,8 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 /// A server's view of the expiry clock.
 #[derive(Debug, Default)]
 pub(super) struct KeyExpiry {
-    /// A reference point for the expiry clock, as `(reading, local time)`. The expiry clock had already reached the
-    /// reading at that local time.
+    /// The reference point for converting between the expiry clock and this server's monotonic clock, as
+    /// `(reading, instant)`. At `instant`, the expiry clock was at `reading` or later.
     anchor: (Duration, Instant),
     /// The value of [`Store::restored_at`] when the store was last observed.
     restored_at: Index,

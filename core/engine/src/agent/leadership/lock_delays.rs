@@ -24,7 +24,8 @@ const RETRY: Duration = Duration::from_secs(5);
 pub(crate) struct LockDelays {
     until: BTreeMap<Delay, Instant>,
     due: BTreeSet<(Instant, Delay)>,
-    /// The store's visible index at the last observation. All delays up to this index have been observed.
+    /// The store's visible index when it was last scanned for new lock delays. Timers have been started for all delays
+    /// up to this index.
     observed: Index,
     /// The earliest time of the next removal command. This keeps a second command from being proposed while one is in
     /// flight.

@@ -251,8 +251,9 @@ impl Leadership {
         }
     }
 
-    /// Completes a command before it is proposed. `caller` is the agent that requested the command, if any. A node
-    /// registration fails if its ID belongs to a different live agent.
+    /// Validates a node registration before it is proposed, and adds the gossip health check if needed. Other commands
+    /// are left unchanged. `caller` is the agent that requested the command, if any. Fails if the node's ID belongs to
+    /// a different live agent.
     pub(super) fn complete_command(
         command: &mut Command,
         caller: Option<PeerId>,
@@ -283,8 +284,8 @@ impl Leadership {
         }
     }
 
-    /// Inspects a command before it is applied. This detects a delayed registration from an agent that has already
-    /// left.
+    /// Schedules an early reconciliation of the catalog if `command` registers the node of an agent that has already
+    /// left. Call this before the command is applied.
     pub(super) fn note_command(&mut self, cx: &Context, gossip: &Gossip, command: &Command) {
         let (Command::Register(registration), Some(tasks)) = (command.as_unstamped(), &mut self.tasks) else { return };
         if gossip.member(&registration.node.name).is_some_and(|member| member.status() == Status::Left) {

@@ -31,10 +31,11 @@ const FULL_PASS_INTERVAL: Duration = Duration::from_secs(60);
 /// time to reconnect. There is no delay if this leader saw gossip reap the agent.
 const MISSING_FOR: Duration = Duration::from_secs(120);
 
-/// The delay before the next full pass, if a correction could not be proposed.
+/// How soon all members are checked again after a correction to the catalog or the raft configuration could not be
+/// proposed.
 const SOON: Duration = Duration::from_secs(5);
 
-/// The delay before a full pass is retried while earlier proposals are still unapplied.
+/// How long the check of all members is postponed if earlier proposals have not been applied yet.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The maximum number of commands in one pass.
@@ -131,8 +132,9 @@ impl Reconcile {
         self.next_full = self.next_full.min(now + SOON);
     }
 
-    /// Schedules an early full pass after a node was registered for a member that has left. Either the registration was
-    /// delayed, or the agent has returned. If the agent has returned, gossip reports that before the pass runs.
+    /// Schedules an early check of all members, because a node was registered after its agent left. If the registration
+    /// merely arrived late, the check removes the node. If the agent has rejoined, gossip reports that before the check
+    /// runs.
     pub(super) fn note_stale_registration(&mut self, now: Instant) {
         self.next_full = self.next_full.min(now + SOON);
     }
@@ -401,8 +403,8 @@ fn failed(member: &Member, store: &Store) -> Option<Command> {
 /// Adds the gossip health check to the first registration of an agent's node. `caller` is the agent that sent the
 /// registration.
 ///
-/// Without the check, the node would count as an external node. It would then stay in the catalog forever if its agent
-/// died and was reaped before any leader saw the agent in gossip.
+/// A node without this check counts as external, and is never removed automatically. The leader cannot rely on adding
+/// the check later, because the agent may die and be reaped before any leader sees it in gossip.
 pub(super) fn mark_as_member(registration: &mut Registration, caller: Option<PeerId>, gossip: &Gossip, store: &Store) {
     let Registration { node, checks, .. } = registration;
     if serf_check(store, &node.name).is_some() || checks.iter().any(|check| check.id == SERF_CHECK_ID) {
@@ -418,11 +420,11 @@ pub(super) fn mark_as_member(registration: &mut Registration, caller: Option<Pee
     checks.push(check(&node.name, is_live));
 }
 
-/// Returns the command that removes a member's node, but only if the node still belongs to that agent. Another client
-/// may have registered a node with the same name in the meantime.
+/// Returns the command that removes a departed agent's node from the catalog. Returns `None` if the node does not
+/// belong to that agent, since another client may have reused the name.
 ///
-/// The node belongs to the agent if it has the gossip health check, or if its ID equals `id`. The ID is compared
-/// because a leaving agent may register itself again at the last moment.
+/// The node belongs to the agent if it has the gossip health check, or if its ID equals `id`. Comparing IDs covers an
+/// agent that registered its node again, without the check, just before it left.
 fn deregister(store: &Store, name: &str, id: Option<&String>) -> Option<Command> {
     let is_by_id = id.is_some_and(|id| !id.is_empty() && store.node(name).is_some_and(|node| node.id == *id));
     let should_remove = is_by_id || serf_check(store, name).is_some();

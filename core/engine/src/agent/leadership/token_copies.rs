@@ -38,15 +38,15 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// The maximum delay after a failure. This is also the timeout for committing a page.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// The deduplication period for log messages. Each cause of failure is logged only once per period. This is also the
-/// retry delay after a token list was too large.
+/// The minimum interval between two log messages about the same cause of failure. If the primary's token list is too
+/// large, the task also waits this long before it retries.
 const REPORT_PERIOD: Duration = Duration::from_secs(60);
 
 /// The maximum number of tokens per batch when a full list is written.
 const BATCH: usize = 64;
 
-/// The threshold for falling back to the full list. The task falls back after this many consecutive page requests are
-/// rejected. One rejection is not enough, because it may only mean that a server's version is not known yet.
+/// The number of consecutive page requests that must be rejected before the task falls back to fetching the full token
+/// list. One rejection is not enough, because it may only mean that a server's version is not known yet.
 const REFUSALS: u32 = 3;
 
 /// The size limit of a page in the log. A correct primary stays far below it.

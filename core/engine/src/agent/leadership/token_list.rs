@@ -57,7 +57,8 @@ mod tests {
     use super::*;
     use crate::state::store::Command;
 
-    /// Syncs the store to a list of secrets and rules, and returns the number of commands applied.
+    /// Makes the store's tokens match `list`, which holds the secret and the rules of each token. Returns the number of
+    /// commands applied.
     fn follow(store: &mut Store, list: &[(&str, &str)]) -> usize {
         let token = |(id, rules): &(&str, &str)| Token { id: (*id).into(), rules: (*rules).into(), ..Token::default() };
         let changes = differences(store, &list.iter().map(token).map(Arc::new).collect::<Vec<_>>());

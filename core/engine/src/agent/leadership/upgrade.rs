@@ -24,7 +24,8 @@ pub(super) struct Upgrade {
     wanted: Option<Protocol>,
     /// The time at which to propose the upgrade.
     due: Option<Instant>,
-    /// The newest version that has been proposed. A version that a command in the log requires also counts as proposed.
+    /// The newest protocol version that has been proposed. If a command in the log requires a version, that version
+    /// also counts as proposed.
     proposed: Protocol,
     /// The members that do not support the required version. Each entry holds the member's version and whether the
     /// member has been reported.
@@ -33,15 +34,16 @@ pub(super) struct Upgrade {
     grace_until: Instant,
     /// The time of the next check.
     next_check: Option<Instant>,
-    /// Whether the protocol version has settled in this term. It settles once the active version is the newest one that
-    /// all servers allow. This flag then stays set. The leader serves clients only after that, so clients of a new
-    /// cluster never see the base version.
+    /// Whether the active protocol version has caught up with the newest version that all servers allow. Once set, this
+    /// flag stays set for the rest of the term. The leader serves clients only after the flag is set, so clients of a
+    /// new cluster never see the base version.
     is_settled: bool,
 }
 
 impl Upgrade {
-    /// Creates the task for a newly elected leader. The version `needed_by_log` is treated as already proposed, because
-    /// entries from earlier terms may be committed along with this leader's first entry.
+    /// Creates the task for a newly elected leader. `needed_by_log` is the protocol version that the log's entries
+    /// require. It counts as already proposed, because entries from earlier terms may be committed along with this
+    /// leader's first entry.
     pub(super) fn new(config: &Config, needed_by_log: Protocol, now: Instant) -> Self {
         let grace_until = now + config.raft.heartbeat_interval * 3;
         Self {
@@ -87,7 +89,8 @@ impl Upgrade {
         self.next_check = Some(self.grace_until).filter(|until| !self.is_settled && *until > now);
     }
 
-    /// Finds members that have restarted with too old a build. Without these members, the cluster may lack a quorum.
+    /// Records which raft members do not support the required protocol version, which happens when a member restarts
+    /// with an older build. The cluster may lack a quorum without these members.
     pub(super) fn observe_members(
         &mut self,
         config: &Config,

@@ -221,8 +221,8 @@ impl Logins {
         })
     }
 
-    /// Returns the result of a sufficiently recent key fetch. `opened` is the request's arrival time, which determines
-    /// how recent the fetch must be.
+    /// Returns the result of a key fetch that is no older than the request, which arrived at `opened`. If there is no
+    /// such result yet, fails with `Stop::AwaitKeys` so that the request waits.
     fn await_keys(&mut self, cx: &mut Context, source: &KeyUrl, opened: Instant) -> Result<Result<(), String>, Stop> {
         match self.keys.refresh(cx, source, opened) {
             Refresh::Done(result) => Ok(result),

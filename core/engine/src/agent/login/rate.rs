@@ -14,7 +14,8 @@ const PER_SECOND: u32 = 256;
 /// The burst size, in seconds' worth of signature checks. This value allows a burst of 512 checks.
 const BURST: Duration = Duration::from_secs(2);
 
-/// The maximum number of logins that wait for keys. One burst of signature checks can verify all of them.
+/// The maximum number of logins that can wait for a key fetch. It equals the rate limit's burst size, so all waiting
+/// logins can be verified at once.
 const MAX_WAITERS: usize = 512;
 
 const BUSY: Error = Error::Busy { what: Busy::Logins, limit: PER_SECOND as u64 };

@@ -400,7 +400,8 @@ mod tests {
     use crate::raft::{Message, MessageKind};
     use crate::recovery::Recovered;
 
-    /// Checks that the timer left behind by a withdrawn proposal is cleared.
+    /// Checks that a server clears its bootstrap timer when it joins an existing cluster. A withdrawn proposal can
+    /// leave that timer running.
     #[test]
     fn server_that_joins_a_cluster_while_bootstrapping_has_no_timer_left() {
         let mut config = Config::new(PeerId::numbered(1), "n1", "10.0.0.1:8300".parse().unwrap());

@@ -214,9 +214,11 @@ impl Membership {
         self.update_tags(cx);
     }
 
-    /// Updates this server's gossip tags. The server advertises its datacenter ID in the WAN pool only once the ID is
-    /// agreed. The LAN tags also carry the binding of each contested datacenter name. A server that has lost its disk
-    /// can recover the bindings from those tags.
+    /// Updates this server's gossip tags in both pools. The WAN tags include this datacenter's ID only once the servers
+    /// have agreed on it.
+    ///
+    /// If several datacenters claim the same name, the LAN tags also record which datacenter ID owns the name. A server
+    /// that has lost its disk recovers this information from the other servers' tags.
     pub(in crate::agent) fn update_tags(&mut self, cx: &Context) {
         let mut identity = cx.config.identity();
         if let Some(own) = self.own_datacenter.durable {

@@ -37,8 +37,8 @@ const FILE: &str = "datacenters";
 /// The delay before reporting an unknown server that has no datacenter ID. Such a server may be about to join its
 /// datacenter.
 const REPORT_AFTER: Duration = Duration::from_secs(60);
-/// The grace period after startup. After this period, a server counts as gone if it is missing from the pool and has no
-/// disk.
+/// The time after startup that diskless servers have to appear in the pool. A diskless server that is still missing
+/// after this time counts as gone.
 const MISSING_AFTER: Duration = Duration::from_secs(60);
 /// The maximum number of bound names.
 const MAX_NAMES: usize = 1024;
@@ -92,8 +92,11 @@ impl<'m> Claimant<'m> {
 }
 
 impl Binding {
-    /// Creates a binding if all live claimants advertise the same ID. Other servers in the LAN pool may have bound the
-    /// name already. In that case, `told` holds the ID that they chose, and that ID takes precedence.
+    /// Binds a datacenter name to an ID. `claimants` are the servers that claim the name.
+    ///
+    /// If other servers in the LAN pool have already bound the name, `told` holds the ID that they chose. That ID is
+    /// used, provided that a claimant advertises it. Without `told`, all live claimants must advertise the same ID.
+    /// Returns `None` if no ID qualifies.
     fn of(claimants: &[Claimant<'_>], told: Option<Uuid>) -> Option<Self> {
         if let Some(id) = told {
             let mut binding = Self { id, servers: BTreeMap::new() };
@@ -283,9 +286,11 @@ impl DatacenterNames {
         }
     }
 
-    /// Reports live outsiders to the driver, and returns whether the set of contested names has changed. Each element
-    /// of `outsiders` holds an outsider and the bound ID of the name that it claims. The ID is `None` if the outsider
-    /// claims this datacenter's name.
+    /// Notifies the driver of live outsiders, which are servers that wrongly claim a datacenter's name. Returns whether
+    /// the set of wrongly claimed names has changed.
+    ///
+    /// `outsiders` pairs each outsider with the ID of the name's real owner, or with `None` if the outsider claims this
+    /// datacenter's name.
     fn report(&mut self, cx: &mut Context, outsiders: &[(&Claimant<'_>, Option<Uuid>)], own: Option<Uuid>) -> bool {
         let (mut reported, mut taken) = (BTreeMap::new(), BTreeMap::new());
         for (Claimant { member, id, status, datacenter_id, .. }, bound) in outsiders {
@@ -365,8 +370,8 @@ pub(super) fn taken_name_tag(name: &str) -> String {
     format!("{DATACENTER_ID_TAG}:{name}")
 }
 
-/// Returns the ID of a contested datacenter name according to the other servers in the LAN pool. Returns `None` unless
-/// those servers agree.
+/// Returns the ID to which the other servers in the LAN pool have bound the datacenter `name`. Servers advertise this
+/// ID only while the name is contested. Returns `None` if no server advertises it, or if the servers disagree.
 fn bound_by_neighbours(lan: &Gossip, name: &str) -> Option<Uuid> {
     let tag = taken_name_tag(name);
     let others = lan.members().filter(|member| member.status().is_live() && member.name != *lan.name());

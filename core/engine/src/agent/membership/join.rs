@@ -55,8 +55,8 @@ impl Pool {
     }
 
     /// Returns whether the pool has the members that this agent needs. In the LAN pool, a client agent needs a live
-    /// server, and a server needs any other live member. In the WAN pool, a server needs a live server in every remote
-    /// datacenter that has not left.
+    /// server, and a server needs any other live member. In the WAN pool, every remote datacenter must have a live
+    /// server. A datacenter is ignored if all of its servers have left.
     fn is_complete(self, config: &Config, gossip: &Gossip) -> bool {
         let mut others = gossip.members().filter(|member| member.name != *gossip.name());
         match self {

@@ -120,9 +120,10 @@ pub(super) struct KeyOperations {
 }
 
 impl KeyOperations {
-    /// Starts an operation in this server's pools. `unmet` lists the members that were known before a restart and have
-    /// not been seen since, first for the WAN pool and then for the LAN pool. `elsewhere` lists the other datacenters
-    /// that take part.
+    /// Starts a keyring operation in this server's pools. `elsewhere` lists the other datacenters that take part.
+    ///
+    /// `unmet` holds one list for the WAN pool, followed by one for the LAN pool. Each list contains the previously
+    /// known members that have not been seen since the restart.
     pub(super) fn begin(
         &mut self,
         cx: &mut Context,
@@ -328,8 +329,8 @@ fn decide(now: Instant, pools: &mut OwnPools<'_>, operation: &mut Operation, dec
     }
 }
 
-/// Builds a substitute for the WAN pool's result, for a server that has no WAN pool. The result lists this server as
-/// the only member, with its LAN keys.
+/// Builds the WAN part of a keyring response when this server has no WAN pool. The result lists this server as the only
+/// member and reports its LAN keys.
 fn own_ring(config: &Config, gossip: &Gossip, lan: &KeyOutcome) -> Ring {
     let own_error = lan.errors.iter().find(|(name, _)| name.as_str() == config.name.as_str());
     let ours = gossip.encryption().filter(|_| !lan.keys.is_empty()).map(|encryption| encryption.keyring.keys());

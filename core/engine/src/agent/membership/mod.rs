@@ -72,7 +72,8 @@ use crate::protocol::Protocol;
 use crate::rng::Rng;
 use crate::time::{Deadlines, Duration, Instant};
 
-/// The minimum interval between refreshes of the pool view. It does not apply if a member has changed.
+/// The minimum interval between periodic refreshes of the pool view. A change to a member refreshes the view regardless
+/// of this interval.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The minimum interval between two coordinate updates, as in Consul.
@@ -85,8 +86,8 @@ const COORDINATES_PER_SECOND: u32 = 64;
 /// have lost it.
 const UNCHANGED_INTERVALS: u32 = 40;
 
-/// The number of Lamport ticks to skip at startup. In Consul, the leader fires an event before any user does, so user
-/// events start at a later time. Tools expect the same numbering from Lictor.
+/// The number of ticks that the Lamport clock for events skips at startup. Consul's leader uses the first tick for an
+/// event of its own, and tools expect Lictor to number user events as Consul does.
 const FIRST_EVENTS: LamportTime = LamportTime(1);
 
 /// A membership timer.
@@ -448,7 +449,7 @@ impl Membership {
         self.wan.as_ref().map(|wan| wan.servers_of(datacenter)).unwrap_or_default()
     }
 
-    /// Returns the name and ID of each remote datacenter whose binding is persisted.
+    /// Returns the name and ID of each remote datacenter whose ID this server has stored on disk.
     pub(super) fn datacenter_ids(&self) -> impl Iterator<Item = (&str, Uuid)> {
         self.wan.iter().flat_map(|wan| wan.names.durable())
     }

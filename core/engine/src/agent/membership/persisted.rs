@@ -85,7 +85,7 @@ pub(super) struct PersistedPool {
     durable: LamportTime,
     /// The value of the event clock that is being written.
     writing: Option<LamportTime>,
-    /// The value of the intent clock that was last written.
+    /// The last written value of the Lamport clock for join and leave intents.
     intents: LamportTime,
     /// The events that are waiting for delivery. Each is delivered once its Lamport time is on disk.
     held: VecDeque<TimedEvent>,

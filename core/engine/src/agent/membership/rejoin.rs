@@ -36,9 +36,9 @@ impl Membership {
         self.try_former(now);
     }
 
-    /// Tries to reconnect to one of the members that had already failed before the restart. Members that have been seen
-    /// since are skipped. This runs at gossip's reconnect interval. If all agents restart during a network partition,
-    /// this is the only way for the two sides to find each other.
+    /// Tries to reconnect to a random member that failed before this agent restarted and has not been seen since. This
+    /// method runs at gossip's reconnect interval. If all agents restart during a network partition, only these
+    /// attempts let the two sides find each other again.
     pub(super) fn reconnect(&mut self, cx: &Context) {
         self.forget_former(cx.now);
         let failed = &self.persisted.failed;

@@ -32,7 +32,7 @@ const SHUFFLE_AFTER: Duration = Duration::from_secs(120);
 /// The maximum number of agents per second that shuffling may move to one server.
 const SHUFFLES_PER_SERVER: usize = 64;
 
-/// The maximum number of servers that the agent asks at once who the leader is.
+/// The maximum number of servers that the agent queries at once to find the leader.
 const MAX_QUERIED_SERVERS: usize = 8;
 
 /// How long a confirmed run ID is trusted. A server cannot restart within this time.
@@ -64,13 +64,14 @@ pub(crate) struct ServerRouter {
     suspect: Option<(LeaderInfo, Instant)>,
     /// The server that relays calls to the suspect leader.
     relay: Option<PeerId>,
-    /// The last leader that announced that it had stepped down. Other servers may still report it as the leader.
+    /// The most recent leader to announce that it has stepped down. Other servers may still report it as the leader.
     former: Option<LeaderInfo>,
     /// The time of the last leader query.
     asked: Option<Instant>,
     /// The latest leadership confirmation: the server that sent it, the term, and the time.
     confirmed: Option<(PeerId, Term, Instant)>,
-    /// The times of the first and the latest confirmation request, or `None` if no confirmation is outstanding.
+    /// The times at which this agent first and last asked the leader to confirm its term, or `None` if no confirmation
+    /// is outstanding.
     confirming: Option<(Instant, Instant)>,
 }
 
@@ -168,8 +169,9 @@ impl ServerRouter {
         self.confirming.take().is_some()
     }
 
-    /// Returns the leader if it is time to ask the leader to confirm its term. A request is due at most once per
-    /// `interval`. If the leader has not confirmed its term within `timeout`, it becomes suspect.
+    /// Returns the leader's ID if the caller should now ask the leader to confirm its term. This happens at most once
+    /// per `interval`. Marks the leader as suspect if no confirmation has arrived within `timeout` of the first
+    /// request.
     pub(crate) fn poll_confirmation(&mut self, now: Instant, interval: Duration, timeout: Duration) -> Option<PeerId> {
         let first = match self.confirming {
             Some((_, last)) if now.since(last) < interval => return None,
@@ -279,8 +281,8 @@ impl ServerRouter {
         is_new && !self.is_leader_suspect()
     }
 
-    /// Chooses the server `from` as the relay if that server still reports the suspect leader. The leader must have
-    /// been suspect for at least `timeout`. Returns whether the server became the relay.
+    /// Tries to make the server `from` the relay for calls to an unresponsive leader, and returns whether it succeeded.
+    /// The leader must have been suspect for at least `timeout`, and `from` must still report it as the leader.
     fn find_relay(&mut self, now: Instant, from: PeerId, reported: LeaderInfo, timeout: Duration) -> bool {
         let is_leader_still_reported =
             self.suspect.is_some_and(|(suspect, since)| suspect == reported && now.since(since) >= timeout);

@@ -177,9 +177,11 @@ impl Wan {
         self.gossip.join(cx.now, missing);
     }
 
-    /// Returns the servers that are expected to be in the pool. The list contains the other servers of this datacenter.
-    /// It also contains the remote servers that were known before the restart but have not been seen since. For those
-    /// remote servers, the address stands in for the name, because names are not persisted.
+    /// Returns the name and address of each server that should be in the WAN pool:
+    ///
+    /// - The other servers of this datacenter.
+    /// - The previously known remote servers that have not been seen since the restart. Their names are not persisted,
+    ///   so each address doubles as the name.
     pub(super) fn unmet(&self, config: &Config, lan: &Gossip) -> Vec<(Name, SocketAddr)> {
         let ours = lan.members().filter(|member| member.status() != Status::Left && member.name != *lan.name());
         let ours =

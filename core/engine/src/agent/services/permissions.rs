@@ -3,10 +3,10 @@
 //! A request needs permission for each stored object that it would read, create, replace or delete. These objects are
 //! determined after the request's defaults are filled in. IDs are compared case-insensitively, as in the catalog.
 //!
-//! If a request names an object by ID, the answer does not reveal whether the object is absent or merely unreadable. In
-//! both cases, the answer depends only on the ID and the token. The answer is "not found" if the token may read a
-//! service that the ID is named after, such as the service `web` for the ID `web-1`. Otherwise the answer is a
-//! permission denial. Registrations are the exception, because they cannot succeed if the ID is taken.
+//! A caller must not be able to tell an absent object from an unreadable one. In both cases, the error therefore
+//! depends only on the requested ID and the token. The agent guesses a service name from the ID, such as `web` from
+//! `web-1`. The error is "not found" if the token may read that service, and a permission denial otherwise. Only a
+//! registration can reveal that an object exists, because it cannot succeed if the ID is taken.
 
 use super::Services;
 use crate::api::agent::{self, CheckDefinition, LaterKinds, ServiceDefinition};
@@ -109,7 +109,8 @@ impl Permissions<'_> {
         Ok(Target::Accessible)
     }
 
-    /// Checks that the caller may register a check. Write access to the check's new owner is not checked here.
+    /// Authorizes the registration of a health check with this ID. This method does not verify write access to the
+    /// service or node that will own the check.
     fn put_check(&self, id: &str, check: &CheckDefinition) -> Result<(), Error> {
         self.replace_checks(id)?;
         let maintained = strip_prefix(id, SERVICE_MAINTENANCE);
@@ -206,8 +207,8 @@ impl Permissions<'_> {
         }
     }
 
-    /// Requires `access` to the owner of a stored object. The error names the owner only if the caller may read that
-    /// owner.
+    /// Fails unless the caller has `access` to `owner`, which is a service name, or an empty string for this node. The
+    /// error reveals the name of the service or node only if the caller may read it.
     fn require(&self, owner: &str, access: Access) -> Result<(), Error> {
         match owner {
             _ if self.allows(owner, access) => Ok(()),

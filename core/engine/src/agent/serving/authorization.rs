@@ -130,9 +130,9 @@ impl Agent {
     }
 }
 
-/// Returns the secret of a call's token. Normally, the agent that first received the call has already added its default
-/// token. That does not happen for requests about the agent itself, so this function applies the default token to them.
-/// An agent never adds its own token to a forwarded call.
+/// Returns the secret of a call's token. If a request about this agent has no token, the agent's default token is used.
+/// Any other call without a token is anonymous: only the agent that first receives a call may add a default token, and
+/// that agent has already had the chance.
 pub(super) fn caller_token<'a>(config: &'a Config, call: &'a Call) -> &'a str {
     let own = call.token.as_deref().filter(|token| !token.is_empty());
     let default = config.acl.token.as_deref().filter(|_| matches!(call.request, Request::Agent(_)));

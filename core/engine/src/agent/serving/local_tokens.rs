@@ -37,7 +37,8 @@ impl Agent {
         config.server && config.acl.is_on() && !authorize::keeps_tokens(config)
     }
 
-    /// Returns whether this secondary datacenter stores local ACL records, or could store them.
+    /// Returns whether this secondary datacenter may have local tokens. This is the case if it stores ACL records of
+    /// its own, or has replicated the primary datacenter's policies.
     fn may_store_tokens(&self) -> bool {
         self.store.has_own_acl_records() || self.store.has_replicated_policies()
     }
@@ -179,9 +180,9 @@ impl Agent {
         }
     }
 
-    /// Fills in this secondary datacenter's name in the local tokens of a resolve reply. Some local tokens lack the
-    /// name, such as tokens from a Consul archive. Without the name, other agents would mistake them for tokens of the
-    /// primary datacenter.
+    /// Sets the datacenter name of each local token in `reply` that lacks one, such as a token restored from a Consul
+    /// archive. This applies only in a secondary datacenter. Without the name, other agents would assume that the token
+    /// belongs to the primary datacenter.
     pub(super) fn name_token_datacenter(&self, reply: &mut Reply) {
         let Ok(Response::Tokens(read)) = reply else { return };
         for token in read.value.iter_mut().filter(|token| token.is_stored_locally() && self.is_secondary_server()) {

@@ -29,8 +29,8 @@ impl Agent {
         self.cx.output(Output::Background(task));
     }
 
-    /// Starts a background task that adds recent changes to key history. If offloading is disabled, the store adds them
-    /// itself later.
+    /// Starts a background task that records the store's recent changes in key history. If offloading is disabled, the
+    /// store records those changes itself later.
     pub(in crate::agent) fn offload_history(&mut self) {
         if let Some(checkpoint) = self.store.take_history_checkpoint()
             && self.cx.config.limits.offload_rows.is_some()
@@ -46,7 +46,7 @@ impl Agent {
         }
     }
 
-    /// Drops a server's answer when no call is waiting for it. An example is the second answer to a resent read.
+    /// Drops a server's answer that no call is waiting for. For example, a resent read may be answered twice.
     pub(super) fn discard_answer(&mut self, outcome: ForwardOutcome) {
         if matches!(&outcome, ForwardOutcome::Reply(reply) if reply.as_ref().is_ok_and(Response::is_long)) {
             self.free_in_background(outcome);

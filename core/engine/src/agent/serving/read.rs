@@ -100,8 +100,8 @@ impl Agent {
         self.settle_read(ticket, evaluation, until, Some(authority));
     }
 
-    /// Answers, blocks or queues a read after its evaluation. `authority` is `None` if the caller's permissions are
-    /// already being watched.
+    /// Acts on the evaluation of a read by answering, blocking or queueing the call. If the call blocks, the agent
+    /// starts watching `authority` for permission changes. Pass `None` if that watch already exists.
     fn settle_read(&mut self, ticket: Ticket, evaluation: Evaluation, until: Instant, authority: Option<&Authority>) {
         let Some(open) = self.calls.get(ticket) else { return };
         let has_turn = matches!(open.stage, Stage::Queued(_));

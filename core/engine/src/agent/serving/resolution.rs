@@ -23,7 +23,8 @@ pub(super) enum Relay {
     Answer(Reply),
 }
 
-/// Returns the inputs of token resolution. `valid_from` is the index from which the replica is valid.
+/// Returns the data needed to resolve a token: the time, the configuration, and the local replica of the primary
+/// datacenter's tokens. The replica is included only once the store has applied the index `valid_from`.
 pub(super) fn sources<'a>(cx: &'a Context, store: &'a Store, valid_from: Option<Index>) -> Sources<'a> {
     let config = &*cx.config;
     // Without a replication token, the store holds only stale data from an earlier configuration.
@@ -41,7 +42,8 @@ pub(super) const fn is_about_one_token(call: &Call) -> bool {
 }
 
 impl Agent {
-    /// Returns the inputs of token resolution.
+    /// Returns the data needed to resolve a token: the time, the configuration, and the local token replica if it is
+    /// valid.
     pub(super) fn token_sources(&self) -> Sources<'_> {
         sources(&self.cx, &self.store, self.calls.tokens.replica_valid_from)
     }
@@ -53,8 +55,8 @@ impl Agent {
         self.cx.act(Action::Call(InternalCall::Token(question), call));
     }
 
-    /// Sends a probe if one is due, to detect the end of an outage. Also records the log index at which the replica
-    /// becomes valid. A restarted server must apply the log up to that index before it uses its replica.
+    /// Probes whether token resolution works again after an outage, if a probe is due. Also records how much of the log
+    /// this server must apply after a restart before it may use its replicated tokens.
     pub(in crate::agent) fn poll_tokens(&mut self) {
         if self.raft.leader().is_some() {
             let (last, valid_from) = (self.raft.log().last().index, &mut self.calls.tokens.replica_valid_from);
@@ -88,8 +90,9 @@ impl Agent {
         }
     }
 
-    /// Removes the fingerprint from a token request if this server is lagging. The reply then contains the full token.
-    /// Only a full reply tells the caller how old the data is.
+    /// Makes a lagging server answer a resolve request with the full token, even if the caller's cached copy matches.
+    /// It does so by removing the cached copy's fingerprint from the request. Only a full reply tells the caller how
+    /// stale the data is.
     pub(super) fn reveal_lag(&self, call: &mut Call) {
         if let Request::Acl(acl::Request::Resolve { id, known, .. }) = &mut call.request
             && self.cx.config.server
@@ -139,8 +142,8 @@ impl Agent {
         }))
     }
 
-    /// Answers a request for the caller's own token from the replica. The replica is current up to `index`, which
-    /// refers to the primary datacenter's log.
+    /// Answers a request for the caller's own token from this server's replicated tokens. `index` is the position in
+    /// the primary datacenter's log that replication has reached.
     fn own_token_from_replica(&self, call: &Call, index: Index) -> Reply {
         let Request::Acl(request) = &call.request else { return Err(Error::NoAnswer) };
         authorize::authorize(&self.cx.config, &self.store, self.cx.now, None, &call.request)?;

@@ -11,8 +11,8 @@ use crate::rules::acl::Authority;
 use crate::state::authorize;
 use crate::time::{Duration, Instant};
 
-/// The minimum and maximum interval between rechecks of a token. Rechecks are needed if the store does not report the
-/// token's changes.
+/// The minimum and maximum interval at which a waiting call's token is resolved again. The agent polls in this way if
+/// the local store cannot report changes to the token.
 const RECHECK_PERIOD: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
 impl Agent {

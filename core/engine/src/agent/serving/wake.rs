@@ -85,8 +85,8 @@ impl Agent {
         }
     }
 
-    /// Records a server's reply about a token. Advances the calls that are waiting for the token, unless the leader
-    /// must confirm the reply first.
+    /// Handles a server's reply to a request to resolve a token, and advances the calls that are waiting for the token.
+    /// If the reply needs the leader's confirmation, queries the leader instead.
     pub(in crate::agent) fn handle_token_reply(&mut self, question: Question, reply: &Reply) {
         let sources = sources(&self.cx, &self.store, self.calls.tokens.replica_valid_from);
         if self.calls.tokens.handle_reply(sources, &question, reply) {

@@ -61,9 +61,8 @@ impl Agent {
         }
     }
 
-    /// Proposes a write, unless the caller's permission is about to be revoked. This happens if the log contains a
-    /// revoking entry that has not been applied yet. The call then waits until that entry is applied, and is authorized
-    /// again.
+    /// Proposes a write, unless an unapplied log entry would revoke the caller's permission for it. In that case, the
+    /// call waits until the entry is applied, and is then authorized again.
     fn propose_unless_overtaken(&mut self, ticket: Ticket, authority: &Authority) {
         let (log, term) = (self.raft.log(), self.raft.status().term);
         let last = log.last().index;

@@ -42,8 +42,8 @@ impl Agent {
         ControlFlow::Continue(command)
     }
 
-    /// Runs `propose` for a call that enables history. `propose` either appends a log entry or rejects the call. If it
-    /// appended an entry, all later entries are stamped with their time and author.
+    /// Runs `propose` for a call that enables key history. `propose` either appends a log entry or rejects the call.
+    /// Once the entry is appended, the leader stamps later writes with their time and author.
     pub(super) fn enabling_history(&mut self, propose: impl FnOnce(&mut Self)) {
         let last = self.raft.log().last().index;
         propose(self);

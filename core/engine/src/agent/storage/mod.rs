@@ -89,8 +89,8 @@ impl Storage {
         has_room
     }
 
-    /// Ends the batch and writes `entries` together with raft's unstable state, if there is any. `persisted` is the
-    /// last durable write.
+    /// Ends the batch by writing `entries` and any unstable raft state to the log. `persisted` identifies the last
+    /// write that is already durable.
     pub(super) fn write(
         &mut self,
         cx: &mut Context,

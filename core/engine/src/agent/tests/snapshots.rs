@@ -256,8 +256,9 @@ fn snapshot_that_differs_from_its_announcement_is_not_installed() {
     assert_eq!(server.snapshots(), [at]);
 }
 
-/// The last chunk must stay unacknowledged. Otherwise the leader would stop sending, and would never learn of the
-/// installation if the confirmation were lost.
+/// Checks that a follower confirms an installed snapshot again when the leader resends chunks. The follower never
+/// acknowledges the last chunk, so the leader keeps resending. Otherwise the leader could not recover from a lost
+/// confirmation.
 #[test]
 fn lost_installation_reply_is_repeated_when_chunks_are_resent() {
     let (at, mut server) = (position(20), follower());

@@ -24,7 +24,7 @@ pub struct TokenDetails {
     /// The token's policies, roles and identities.
     pub grants: Grants,
     /// The datacenter of a local token, or `None` for a global token. A local token is valid only in that datacenter.
-    /// An empty name stands for the datacenter that stores the original copy of the token.
+    /// An empty name means the datacenter that stores the original token, as opposed to a replica.
     pub local_to: Option<String>,
     /// The wall-clock time at which the token was created, or zero if it is unknown.
     pub created: Duration,

@@ -54,8 +54,9 @@ pub struct Page {
     pub roles: Vec<Arc<Role>>,
     /// The tokens to write, with links to their policies and roles.
     pub tokens: Vec<Arc<Token>>,
-    /// The exclusive lower bound of the scanned key range. This page covers that range completely. The range ends at
-    /// the `scan` key of [`to`](Self::to), or has no upper bound if that key is `None`.
+    /// The start of the key range that this page covers during a full copy. The bound is exclusive, and the page
+    /// contains every record in the range. The range ends at the `scan` key of [`to`](Self::to), or is unbounded if
+    /// that key is `None`.
     pub scanned_after: Option<RecordKey>,
     /// The checksum of all of the primary's records. It is present only if the replica is up to date after this page.
     pub digest: Option<u64>,

@@ -121,8 +121,8 @@ impl FromStr for Position {
     }
 }
 
-/// The digests of a stream's selection, permissions and cluster. Together with the index, these inputs determine which
-/// data a client has.
+/// The digests that tie a cursor to one selection, one set of permissions and one cluster. If any of the three differs,
+/// the same index no longer describes the data that the client has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Scope {
     /// The digest of the selection and the datacenter.
@@ -133,8 +133,8 @@ pub(crate) struct Scope {
     pub(crate) cluster: u64,
 }
 
-/// The progress within an update that spans several batches. Up to the mark `last`, the client's data reflects the
-/// state at [`Position::index`]. After that mark, the data still reflects the state at `base`.
+/// The progress of an update that spans several batches. The keys and services up to `last` have been sent, so the
+/// client has them as of [`Position::index`]. The client still has the remaining ones as of `base`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Partial {
     /// The index before the update, or 0 if the update is a full state.
@@ -229,8 +229,8 @@ pub enum ResetReason {
     Permissions,
     /// The position belongs to another selection or datacenter.
     Selectors,
-    /// The position comes from another cluster. Either its datacenter ID differs, or the leader has not reached its
-    /// index.
+    /// The client's position comes from another cluster. The position has either a different datacenter ID, or an index
+    /// that is ahead of the leader's.
     UnknownIndex,
     /// Too much data changed between two parts of an update.
     Lagging,

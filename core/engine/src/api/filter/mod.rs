@@ -88,8 +88,8 @@ pub const fn supports_expressions(request: &Request) -> bool {
 
 /// The filter of one request: its criteria and the compiled expression.
 ///
-/// The expression is compiled on first use, because compiling regular expressions is expensive. As a result, the server
-/// never compiles the expression of a caller who has no readable records.
+/// The expression is compiled on first use, because compiling regular expressions is expensive. If the caller may not
+/// read any records, the expression is never compiled.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Filter {
     pub(crate) criteria: Criteria,
@@ -124,7 +124,8 @@ enum Expression {
 #[derive(Debug)]
 struct Test {
     path: Vec<String>,
-    /// The position of a map key in `path`, if there is one. If the map lacks the key, only a negated condition is true.
+    /// The index of the `path` segment that is a map key, if there is one. If a record's map lacks that key, a plain
+    /// condition is false and a negated condition is true.
     key_at: Option<usize>,
     operator: Operator,
     negated: bool,
@@ -262,7 +263,8 @@ impl Expression {
 }
 
 impl Test {
-    /// Evaluates the condition on `value`, which is the field at the first `depth` segments of the path.
+    /// Follows the rest of the field path from `value`, and evaluates the condition on the field at its end. `depth` is
+    /// the number of path segments that have already been followed.
     fn holds(&self, value: Value<'_>, depth: usize) -> bool {
         let Some(part) = self.path.get(depth) else { return self.is_true_of(value) != self.negated };
         match value {

@@ -17,8 +17,9 @@ impl Selector {
         if text.is_empty() { Ok(Expression::All(Vec::new())) } else { parse(CLAIMS, text) }.map(Self)
     }
 
-    /// Returns whether the selector matches the identity. Unlike a filter, a selector does not match if it reads an
-    /// absent claim. Without this rule, `value.team != "guests"` would grant access to a JWT that has no team.
+    /// Returns whether the selector matches the identity. The match fails if the selector reads a claim that the JWT
+    /// lacks. Filter expressions have no such rule, but without it `value.team != "guests"` would grant access to a JWT
+    /// that has no team.
     pub(crate) fn matches(&self, identity: &Identity) -> bool {
         evaluate(&self.0, identity) == Some(true)
     }

@@ -53,7 +53,7 @@ pub enum Problem {
     Lost {
         /// The lost write.
         missing: WriteSeq,
-        /// The file that proves the loss. It contains a later frame, which records the lost write as durable.
+        /// The segment file with the evidence of the loss: a later frame that records the missing write as durable.
         file: FileName,
         /// The byte offset of the later frame that records the lost write as durable.
         offset: u64,
@@ -95,8 +95,8 @@ pub enum Problem {
         /// The older snapshot position that followed.
         found: Position,
     },
-    /// The first write of the oldest segment is incomplete. That write carried over the state from the removed
-    /// segments, and no other copy exists.
+    /// The first write of the oldest segment is incomplete. That write held the only copy of the raft state from
+    /// earlier segments, which have been deleted.
     #[error(
         "the first frame of the oldest log segment is damaged, and it held the only copy of the raft state that was \
          carried over from deleted segments"

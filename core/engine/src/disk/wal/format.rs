@@ -24,8 +24,8 @@ const SECTOR_BYTES: usize = 512;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"LICTORWL";
 const FRAME_MAGIC: [u8; 4] = *b"LWRT";
-/// The format version that corresponds to the base protocol version. Later format versions use the protocol's version
-/// number.
+/// The format version of segments that need only the base protocol version. A segment that needs a later protocol
+/// version uses that protocol's number as its format version.
 const VERSION: u32 = 2;
 
 /// The last byte of every body. It is nonzero, so that a missing last sector is always detected.
@@ -199,8 +199,9 @@ pub(super) fn decode_body(body: &[u8]) -> Option<(Preface, Vec<Entry>)> {
     Some((preface, entries))
 }
 
-/// Returns whether a crash can explain a checksum mismatch in a frame's body. The body ends at `body_end`. A crash is
-/// plausible if at least one sector of the body contains only zeros. The sector that holds the header does not count.
+/// Returns whether a frame with a bad checksum looks like a torn write, meaning that at least one sector of its body
+/// contains only zeros. The sector that holds the frame's header does not count. The frame starts at `offset`, and its
+/// body ends at `body_end`.
 pub(super) fn is_torn(segment: &[u8], offset: usize, body_end: usize) -> bool {
     let second = (offset / SECTOR_BYTES + 1) * SECTOR_BYTES;
     (second..body_end).step_by(SECTOR_BYTES).any(|at| is_zero(&segment[at..body_end.min(at + SECTOR_BYTES)]))

@@ -116,8 +116,8 @@ pub struct Recovered {
     pub base: Position,
     /// The entries after `base`, in order.
     pub entries: Vec<Entry>,
-    /// Whether the log on disk still has to record `base`. This is the case after a snapshot up to `base` has replaced
-    /// the log. The [`Writer`] then includes the base in the next write, even if the caller does not pass a base.
+    /// Whether a snapshot has replaced the log, but the log on disk does not record the snapshot's position (`base`)
+    /// yet. If so, the [`Writer`] adds that position to its next write, even if the caller passes none.
     pub needs_base: bool,
     /// The file operations that repair the log. They zero a torn tail, and rewrite data that may not have reached the
     /// disk. The driver must perform them in order and make them durable before the agent starts. Every start except

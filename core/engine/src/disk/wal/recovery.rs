@@ -35,12 +35,12 @@ pub struct Recovery {
     past_end: bool,
     /// The segments that contain only data from an unfinished group of writes.
     leftovers: Vec<FileName>,
-    /// The last write that a later frame proves to have been durable.
+    /// The last write that is proven to be durable, because a later frame's `stable` field covers it.
     proven: WriteSeq,
     /// The valid writes after `proven`, with their offsets in the current segment.
     unproven: VecDeque<(WriteSeq, usize)>,
-    /// The operations that rewrite segment tails. A tail is rewritten if it is not proven to be durable. Each operation
-    /// is paired with the last write that it contains.
+    /// The operations that write the end of a segment again, because no later frame proves that this data reached the
+    /// disk. Each operation is paired with the sequence number of the last frame that it rewrites.
     rewrites: Vec<(WriteSeq, FileOp)>,
 }
 
@@ -361,8 +361,8 @@ mod tests {
         Entry { index: Index(index), term: Term(term), payload: Payload::Command(vec![7; bytes].into()) }
     }
 
-    /// Builds a log with one write for each element of `stable`. Each element names the last write that was known to be
-    /// durable at that point. Each write has one entry of 300 bytes, so three writes fit in a segment.
+    /// Builds a log with one frame for each element of `stable`. The element becomes the frame's `stable` field, which
+    /// names the last durable write. Each frame has one entry of 300 bytes, so three frames fit in a segment.
     fn log(stable: &[u64]) -> (Files, Vec<(FileName, usize)>) {
         let (mut files, mut places) = (Files::new(), Vec::new());
         let mut writer =

@@ -94,8 +94,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Drops the entries up to `position`, or all entries if the log does not continue from `position`. Returns whether
-    /// the log continues from it.
+    /// Makes the log start after `position`. If the log is consistent with `position`, keeps the later entries and
+    /// returns `true`. Otherwise drops all entries and returns `false`.
     fn continue_from(&mut self, position: Position) -> bool {
         let follows = if position.index == self.before {
             // The leader of this term or a later term had all committed entries. That leader's entries therefore follow

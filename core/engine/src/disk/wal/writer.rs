@@ -13,8 +13,8 @@ use crate::protocol::Protocol;
 use crate::raft::{Entry, HardState, Position};
 use crate::time::Instant;
 
-/// The maximum size of a frame, not counting its entries. This overhead consists of the frame header, hard state, base,
-/// end, padding and a segment header.
+/// The maximum size of a frame, not counting its entries. It covers the frame header, the hard state, the `base` and
+/// `end` positions, padding and a segment header.
 const OVERHEAD_BYTES: u64 = 192;
 
 /// The granularity of reservations. It matches the block size of file systems, which allocate whole blocks anyway.
@@ -40,13 +40,13 @@ pub struct Writer {
     old: Vec<OldSegment>,
     /// The state of the log after the last write.
     state: LogState,
-    /// Whether the next write must record the base.
+    /// Whether the next write must record the position of the snapshot that has replaced the log.
     needs_base: bool,
     policy: PreallocationPolicy,
     /// The outstanding reservation request.
     pending: Option<PendingReservation>,
-    /// The recent extents of the log. An extent is added after each write that grows the last file or starts a new
-    /// file. Only the first extent in the queue can be known to be durable.
+    /// The recent sizes of the log on disk, oldest first. Each write that grows the last file or starts a new file adds
+    /// an element. All elements after the first are not yet known to be durable.
     extents: VecDeque<Extent>,
     /// The extent that `poll_extent` last returned.
     last_extent: Extent,
@@ -119,8 +119,9 @@ impl Writer {
 
     /// Records that all writes up to `stable` are durable.
     ///
-    /// Call this method even if there is nothing to write. The writer reserves the next segment only after a write in
-    /// the current segment is durable. The next write may be waiting for that [space](Self::has_room).
+    /// Call this method even if there is nothing to write, because the next write may be waiting for
+    /// [space](Self::has_room). The writer cannot reserve space in the next segment until it learns that a write in the
+    /// current segment is durable.
     ///
     /// # Panics
     /// Panics if `stable` is greater than the last write.
@@ -213,8 +214,9 @@ impl Writer {
         (std::mem::replace(&mut self.last_extent, extent) != extent).then_some(extent)
     }
 
-    /// Applies a write to the log's state, and returns two alternative prefaces for its frame. Use the first preface if
-    /// the frame starts a segment, and the second otherwise.
+    /// Updates the log's state for a write, and returns two versions of the fields that precede the frame's entries.
+    /// The first version holds the full state, and is for a frame that starts a segment. The second holds only the
+    /// changes, and is for any other frame.
     fn record(
         &mut self,
         hard_state: Option<HardState>,
@@ -364,9 +366,9 @@ impl Writer {
     }
 }
 
-/// Encodes a frame's body, and leaves space in front of it for a segment header and a frame header. If the segment
-/// already has a header, the caller drops the space for that header. Both headers go into a single write, so a crash
-/// keeps or loses them together.
+/// Encodes a frame's body, leaving space in front for a segment header and a frame header. A new segment's header can
+/// then share one write with its first frame, so a crash keeps both headers or neither. For any later frame, the caller
+/// drops the space for the segment header.
 fn encode(preface: &Preface, entries: &[Entry]) -> Vec<u8> {
     let size: usize = entries.iter().map(Entry::size).sum();
     let mut bytes = Vec::with_capacity(size + OVERHEAD_BYTES as usize);

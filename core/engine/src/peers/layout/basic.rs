@@ -44,7 +44,7 @@ impl Layout for u64 {
     }
 }
 
-/// Implements [`Layout`] for narrower integers by encoding them as `u64`.
+/// Implements [`Layout`] for integer types that fit into `u64`, by encoding them as `u64`.
 macro_rules! narrower {
     ($($type:ty),+) => {$(
         impl Layout for $type {

@@ -57,7 +57,8 @@ pub(crate) trait Layout: Sized {
 pub(crate) struct Writer {
     bytes: Vec<u8>,
     version: Protocol,
-    /// The minimum protocol version needed to encode the data that was omitted.
+    /// The oldest protocol version that can encode all data written so far. It is set only if `version` is too old for
+    /// some of that data.
     lacks: Option<Protocol>,
     /// Whether an unsupported variant was written, which makes the output unusable.
     is_broken: bool,
@@ -69,7 +70,8 @@ pub(crate) struct Writer {
 #[derive(Debug)]
 pub(crate) struct Written {
     pub(crate) bytes: Vec<u8>,
-    /// The minimum protocol version needed to encode the data that was omitted, or `None` if nothing was omitted.
+    /// The oldest protocol version that can encode the whole value. It is set only if data was omitted because the
+    /// chosen version is too old.
     pub(crate) lacks: Option<Protocol>,
     /// Whether the chosen protocol version cannot represent the value at all.
     pub(crate) is_broken: bool,

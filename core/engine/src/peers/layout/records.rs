@@ -78,8 +78,8 @@ enums! {
     Record { 0 Node(node), 1 Service(service), 2 Check(check) }
 }
 
-/// A service's `enable_tag_override` flag and its optional details. The original format had no details, so the flag's
-/// byte also records whether details follow.
+/// A service's `enable_tag_override` flag and its optional details. The original format had no field for details, so
+/// both share one byte: bit 0 is the flag, and bit 1 is set if details follow.
 struct Flag(bool, Option<Box<ServiceDetails>>);
 
 impl Flag {

@@ -28,8 +28,8 @@ pub(crate) struct Holder {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Kind {
     Everything,
-    /// Permissions that are limited by rules. The policies are not merged, so a change to one policy requires no update
-    /// of the tokens that link to it.
+    /// Permissions that are limited by ACL rules. The policies are kept separate instead of merged, so that tokens need
+    /// no update when one of their policies changes.
     Limited {
         policies: Vec<Arc<Policy>>,
         default: Access,
@@ -40,8 +40,9 @@ enum Kind {
 /// The settings that enable ACL checks beyond those of Consul 0.7.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Enforced {
-    /// Whether the ACL checks of Consul 0.8 apply (`acl_enforce_version_8`). If so, agent, node and session rules are
-    /// enforced, and all other rules are enforced wherever they apply.
+    /// Whether the stricter ACL checks of Consul 0.8 apply (`acl_enforce_version_8`). They enforce agent, node and
+    /// session rules. They also remove Consul 0.7's exemptions from other rules, such as free access to the `consul`
+    /// service.
     pub version_8: bool,
     /// Whether listing keys requires the `list` permission (`acl_enable_key_list_policy`).
     pub key_list: bool,
@@ -125,8 +126,8 @@ impl Authority {
         self.access(|policy| &policy.keys, key) >= Access::Read || self.grants_keys_of_command(key, Access::Read)
     }
 
-    /// Returns whether the caller may write a key. If the key defines a job that runs a named command, the caller needs
-    /// a `command` rule.
+    /// Returns whether the caller may write a key. The key that holds a named command's job definition requires a
+    /// `command` rule; a `key` rule is not enough.
     #[must_use]
     pub fn may_write_key(&self, key: &[u8]) -> bool {
         self.access(|policy| &policy.keys, key) >= Access::Write && command_of_job_key(key).is_none()
@@ -167,8 +168,8 @@ impl Authority {
             .unwrap_or_else(|| if self.acl_access() == Access::Write { Access::Write } else { Access::Deny })
     }
 
-    /// Returns whether the caller has the `wanted` access to the named command that owns a key or key prefix. Returns
-    /// `false` if the key belongs to no named command.
+    /// Returns whether a `command` permission gives the caller the `wanted` access to a key or key prefix. Only the
+    /// keys of named commands, below `_rexec/named/`, can be granted this way.
     fn grants_keys_of_command(&self, key: &[u8], wanted: Access) -> bool {
         command_of_key(key).is_some_and(|command| self.command_access(command) >= wanted)
     }

@@ -27,8 +27,8 @@ pub const MAX_RULES_BYTES: usize = 64 << 10;
 pub struct Syntax(pub u8);
 
 impl Syntax {
-    /// The syntax of rules that are embedded in a token. A `key` rule matches a prefix, unless the text also contains a
-    /// `_prefix` rule. `acl` rules are ignored.
+    /// The syntax of rules that are embedded in a token. `key` rules match by prefix, but match exact names if the text
+    /// contains any `_prefix` rule. `acl` rules are ignored.
     pub const TOKEN: Self = Self(0);
     /// Consul's syntax for rules that are embedded in a token. `key` matches a prefix. `_prefix`, `acl` and `exec`
     /// rules are ignored.

@@ -241,11 +241,10 @@ impl Policy {
         }
     }
 
-    /// Returns a copy of this policy that can only deny access. Write rules are dropped, and every other rule becomes a
-    /// denial.
+    /// Returns a deny-only version of this policy. Write rules are dropped, and every other rule becomes a denial.
     ///
-    /// Merging the result into other policies is always safe. The merged policy grants no more than it would with the
-    /// original policy, and no more than it would without it.
+    /// Merging the result into other policies is always safe. The merge never grants more than those policies do alone,
+    /// or more than they would together with the original policy.
     pub(crate) fn restrictions(mut self) -> Self {
         let Self { keys, services, agents, nodes, sessions, events, queries, commands, keyring, operator, exec, acl } =
             &mut self;

@@ -5,8 +5,11 @@ use std::collections::BTreeSet;
 use super::parse::{BadRules, Syntax, meaningful, tree_of};
 use super::policy::Policy;
 
-/// Translates `rules` into policy syntax. The result grants the same permissions and keeps the order of the rules.
-/// Comments are dropped. Ignored and overridden rules are dropped too, because they could take effect in a policy.
+/// Translates a legacy token's `rules` into policy syntax. The result grants the same permissions and keeps the order
+/// of the rules.
+///
+/// Comments are dropped. Rules that are ignored or overridden in the token are dropped too, because they could take
+/// effect under policy syntax.
 ///
 /// # Errors
 /// Fails if the rules are malformed.

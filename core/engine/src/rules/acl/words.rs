@@ -94,8 +94,8 @@ fn first_unknown(tree: &Tree, syntax: Syntax) -> Option<Unknown<'_>> {
     None
 }
 
-/// Returns the first unknown field in `rules`, which are all of the given `kind`. `is_body` is `true` if `rules` is the
-/// body of a single rule, meaning the block after its name or prefix.
+/// Returns the first unknown field in rules of the given `kind`. Set `is_body` if `rules` is the body of a single rule,
+/// such as the block in `key "a" { … }`.
 fn unknown_field<'t>(rules: &'t Tree, kind: &str, is_body: bool, number: &mut usize) -> Option<Unknown<'t>> {
     match rules {
         Tree::List(items) => items.iter().find_map(|item| unknown_field(item, kind, is_body, number)),

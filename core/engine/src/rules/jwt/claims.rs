@@ -96,8 +96,9 @@ impl Claims {
         if is_accepted { Ok(()) } else { Err(Error::WrongAudience) }
     }
 
-    /// Maps the claims to names. `values` is the method's `ClaimMappings`, and `lists` is its `ListClaimMappings`. A
-    /// claim that begins with `/` is a JSON pointer.
+    /// Builds an `Identity` by copying claims to the names that the auth method assigns to them. `values` is the
+    /// method's `ClaimMappings`, and `lists` is its `ListClaimMappings`. A claim name that begins with `/` is a JSON
+    /// pointer.
     ///
     /// # Errors
     /// Fails if a claim in `values` is an object or a list. Also fails if a claim in `lists` is an object or contains

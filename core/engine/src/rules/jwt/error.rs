@@ -43,8 +43,8 @@ pub enum Error {
     /// The JWT is not valid yet.
     #[error("the JWT is not valid for another {0} s: check the clocks of the issuer and the servers")]
     NotYetValid(u64),
-    /// The JWT expires too far in the future. Its only time claim is `exp`, so `NotBeforeLeeway` limits how long before
-    /// `exp` it becomes valid.
+    /// The JWT has no start time (`iat` or `nbf`) and expires too far in the future. Such a JWT is valid only for the
+    /// last `NotBeforeLeeway` before it expires.
     #[error(
         "the JWT is not valid for another {0} s, because a JWT without an iat or nbf claim is valid only shortly \
          before it expires: issue it with iat or nbf, or raise the auth method's NotBeforeLeeway"

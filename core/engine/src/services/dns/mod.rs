@@ -30,8 +30,8 @@ use name::Subject;
 pub use name::is_valid;
 use records::Records;
 
-/// The minimum number of nodes or instances in a large reply. Processing a reply of this size takes about a tenth of a
-/// millisecond.
+/// The number of nodes or instances at which a reply counts as large. Processing a reply of this size takes about a
+/// tenth of a millisecond.
 const LARGE_REPLY_ROWS: usize = 256;
 
 /// The options of the DNS interface (`dns_config` and related settings).
@@ -439,8 +439,9 @@ impl Query {
         Lookup::Answer(answer)
     }
 
-    /// Returns a query that searches for subdomains if the queried name was not found but may have subdomains.
-    /// Otherwise returns `answer`.
+    /// Avoids an `NXDOMAIN` answer for a name that has subdomains (RFC 8020). If a node or service tag was not found,
+    /// returns a follow-up query that searches for subdomains. Otherwise returns `answer`, with `NXDOMAIN` changed to
+    /// `NOERROR` if the name always has subdomains.
     fn or_check_descendants(self, mut answer: Answer) -> Lookup {
         let subject = match &self.subject {
             _ if answer.code != Code::NoSuchName => return Lookup::Answer(answer),

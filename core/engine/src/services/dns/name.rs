@@ -59,7 +59,7 @@ pub(super) enum Subject {
 }
 
 impl Subject {
-    /// Returns whether this name has subdomains even if the name itself matches nothing. For example,
+    /// Returns whether this name always has subdomains, whatever the catalog contains. For example,
     /// `_tcp.service.consul` has the subdomain `_web._tcp.service.consul`.
     pub(super) fn is_above_others(&self) -> bool {
         match self {
@@ -199,9 +199,10 @@ fn reverse(name: &str) -> Option<IpAddr> {
     u128::from_str_radix(&digits, 16).ok().filter(|_| is_whole).map(|bits| Ipv6Addr::from_bits(bits).into())
 }
 
-/// Returns the response code for a name outside the cluster's domain. The code is used if there is no recursor. Parent
-/// domains of reverse lookup names are reported as existing. Some resolvers query one label at a time (RFC 9156), and
-/// would otherwise never reach the full name.
+/// Returns the response code for a name outside the cluster's domain when there is no recursor.
+///
+/// A partial reverse name, such as `10.in-addr.arpa`, is reported as existing. Some resolvers query one label at a time
+/// (RFC 9156), and would otherwise never reach the full name.
 pub(super) fn code_outside(name: &str) -> Code {
     let is_part = |labels: &str, is_label: fn(&str) -> bool| labels.is_empty() || labels.split('.').all(is_label);
     let is_above = if let Some(labels) = strip_domain(name, REVERSE_V4) {

@@ -17,8 +17,8 @@ const MAX_NAME_SERVERS: usize = 3;
 /// A prefix for node metadata keys. The TXT record for such a key contains only the value, instead of `key=value`.
 const PLAIN_TEXT: &str = "rfc1035-";
 
-/// The keys of the tagged addresses for use within the local datacenter. There is one key per address family.
-/// `WAN_ADDRESSES` lists the keys for remote datacenters.
+/// The `TaggedAddresses` keys for IPv4 and IPv6 within the local datacenter. `WAN_ADDRESSES` lists the keys for remote
+/// datacenters.
 const LAN_ADDRESSES: [&str; 2] = ["lan_ipv4", "lan_ipv6"];
 const WAN_ADDRESSES: [&str; 2] = ["wan_ipv4", "wan_ipv6"];
 
@@ -73,7 +73,8 @@ impl<'a> Records<'a> {
         Answer { code: Code::NoSuchName, ..self.found(Vec::new()) }
     }
 
-    /// Returns the answer for a name that has no records. Such a name exists if it has subdomains (RFC 8020).
+    /// Returns the answer for a name without records: `NOERROR` if `exists` is set, and `NXDOMAIN` otherwise. Such a
+    /// name counts as existing if it has subdomains (RFC 8020).
     pub(super) fn between(&self, exists: bool) -> Answer {
         if exists { self.found(Vec::new()) } else { self.no_such_name() }
     }

@@ -30,9 +30,10 @@ pub const REMOTE_EXECUTION: &str = "_rexec";
 /// The version of [`Body`]. Events of another version are ignored.
 const VERSION: u8 = 1;
 
-/// Returns the encoding version for an event with this name. Events that announce named commands have a separate
-/// version, which older agents ignore and cannot produce. Without this separation, an older server could fire such an
-/// event without checking the `command` ACL rule.
+/// Returns the encoding version for an event with this name.
+///
+/// Events that start a named command have their own version, which older agents ignore and cannot produce. Older
+/// servers do not check the `command` ACL rule, so they must be unable to fire such an event.
 fn version_of(name: &str) -> u8 {
     VERSION + u8::from(name.starts_with(NAMED_EVENT_PREFIX))
 }

@@ -139,8 +139,8 @@ impl Announcement {
 }
 
 impl JobKind {
-    /// Checks that the announcement authorizes the job that the agent read from the store. `command` must have been
-    /// decoded from `job`.
+    /// Checks that a stored job matches its announcement. A named command must be announced as such, with the same name
+    /// and the job's hash. `job` is the value from the store, and `command` must have been decoded from it.
     pub(super) fn verify(&self, job: &[u8], command: &CommandSpec) -> Result<(), Malformed> {
         let is_authorized = match (self, command) {
             (Self::Named { command, digest }, CommandSpec::Named { name, .. }) => {

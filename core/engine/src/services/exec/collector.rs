@@ -153,8 +153,10 @@ impl Collector {
         Ok(id)
     }
 
-    /// Returns the chunks that follow `progress`, and frees the chunks that the coordinator has acknowledged. Returns
-    /// `None` if there are no new chunks. In that case, the request waits for a [`CollectorOutput::Answer`], with
+    /// Returns the output chunks that the coordinator has not received yet, and frees the acknowledged chunks.
+    /// `progress` gives both positions for each node.
+    ///
+    /// Returns `None` if there are no new chunks. The request then waits for a [`CollectorOutput::Answer`], with
     /// `until` as its deadline. Each request supersedes any earlier request that is still waiting.
     ///
     /// # Errors
@@ -241,8 +243,8 @@ impl Collector {
         self.outputs.extend(answer);
     }
 
-    /// Admits the sending node to the inbox that the `OutputSource` names. Returns the inbox and the node name. On
-    /// failure, notifies the sending agent and returns `None`.
+    /// Looks up the inbox for `source` and admits the node as a sender. Returns the inbox and the node name. If the
+    /// inbox is missing or rejects the node, notifies the sending agent and returns `None`.
     fn admit_source<'a>(
         &'a mut self,
         peer: PeerId,
@@ -354,8 +356,8 @@ impl JobInbox {
         }
     }
 
-    /// Drops the chunks before `taken`, which the coordinator has acknowledged. Returns a new acknowledgement for the
-    /// node if the coordinator made progress.
+    /// Frees a node's chunks with numbers below `taken`, because the coordinator has acknowledged them. If any chunk
+    /// was freed, returns an acknowledgement to send to the node.
     fn release(&mut self, name: &str, taken: u32) -> Option<CollectorOutput> {
         let node = self.nodes.get_mut(name)?;
         let taken = taken.min(node.received);
@@ -370,7 +372,8 @@ impl JobInbox {
         self.acknowledge(name)
     }
 
-    /// Returns the chunks that follow `progress`, taken from the nodes in round-robin order.
+    /// Returns the chunks for the next response, taken from the nodes in round-robin order. `progress` shows which
+    /// chunks the coordinator already has.
     fn next_pieces(&mut self, progress: &BTreeMap<String, Progress>) -> Vec<Piece> {
         let next_of = |name: &String, node: &Node| {
             let known = progress.get(name).map_or(0, |progress| progress.have);

@@ -111,7 +111,8 @@ enum Watch {
 enum ProcessState {
     /// The command has not started, because the job is unacknowledged or queued.
     NotStarted,
-    /// The agent has yet to verify that the service of the job's health gate has health checks.
+    /// The agent is verifying that the job's service has health checks, before it starts the command. This state
+    /// applies only to jobs that wait for a service to become healthy.
     CheckingService,
     Running,
     /// The job is waiting for its service to become healthy. The command succeeded at the given time.
@@ -137,7 +138,8 @@ pub(super) struct Job {
     watch: Watch,
     process: ProcessState,
     timing: process::Timing,
-    /// The reason why the health gate's service was unhealthy when it was last observed.
+    /// The most recent reason why the job's service is not healthy yet. It is reported if the wait for that service
+    /// times out.
     unhealthy_reason: String,
     /// The details of the result, if the job requests them.
     report: Option<Report>,

@@ -300,7 +300,8 @@ struct SpecJson {
     script: Option<String>,
     /// The heartbeat interval in nanoseconds.
     wait: i64,
-    /// An [`InboxJson`]. Any other value is ignored, because Consul agents ignore this field entirely.
+    /// The job's output inbox, as an [`InboxJson`]. A malformed value is ignored rather than rejected, because Consul
+    /// agents ignore this field entirely.
     #[serde(skip_serializing_if = "Option::is_none")]
     inbox: Option<serde_json::Value>,
     /// The name of the command, if the job runs a named command.

@@ -217,8 +217,8 @@ impl Runner {
         Ok(Announcement { path, kind })
     }
 
-    /// Passes the current service health to each job that is waiting at a health gate. `health_of` takes the service
-    /// name and a start time, and must count only check results from after that time.
+    /// Updates the jobs that are waiting for a service to become healthy. `health_of(service, since)` must return the
+    /// service's health, counting only check results from after `since`.
     pub(crate) fn observe_health(&mut self, now: Instant, health_of: impl Fn(&str, Instant) -> ServiceHealth) {
         let awaited = self.jobs.iter().filter_map(|(id, job)| Some((*id, job.awaited_service()?)));
         let observed: Vec<_> = awaited.map(|(id, (service, since))| (id, health_of(service, since))).collect();

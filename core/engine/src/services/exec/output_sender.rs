@@ -86,9 +86,11 @@ pub(super) struct OutputSender {
 
 #[derive(Debug)]
 enum Route {
-    /// Output goes through the store. If `inbox` is set, the sender may later switch to the direct stream. `backlog`
-    /// holds numbered chunks, which are written before any other output. `in_flight` is set while the first of these
-    /// chunks is being written.
+    /// Output is written to the KV store.
+    ///
+    /// - If `inbox` is set, the sender may later switch to streaming the output directly to that inbox.
+    /// - `backlog` holds chunks that already have a sequence number. They are written before any other output.
+    /// - `in_flight` is set while the first chunk in `backlog` is being written.
     Store { inbox: Option<(Inbox, OutputSource)>, in_flight: bool, backlog: VecDeque<NumberedPiece> },
     /// Output goes over the direct stream.
     Direct(OutputStream),

@@ -19,8 +19,8 @@ use crate::time::{Duration, Instant};
 /// at this interval instead.
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The maximum time to wait for a response from the collecting agent. If the job's `wait` is shorter, `wait` applies
-/// instead, because the coordinator expects a heartbeat within that time.
+/// The maximum time to wait for a response from the agent that collects the output. The timeout is capped at the job's
+/// heartbeat interval (`wait`), because the coordinator expects activity at least that often.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A chunk of output with its sequence number.

@@ -11,8 +11,8 @@ use crate::api::catalog::Check;
 use crate::api::health::{CRITICAL, PASSING, WARNING};
 use crate::time::Instant;
 
-/// The placeholder that hides a check's name and output in the output of an alias check. It is used for checks of other
-/// services and for node checks.
+/// The placeholder for details that an alias check must not reveal. It replaces the name and output of checks outside
+/// the alias's own service, including node checks.
 const HIDDEN: &str = "<hidden>";
 
 /// The target of an alias check.

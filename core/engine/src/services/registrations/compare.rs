@@ -130,8 +130,10 @@ impl Registrations {
         Some(self.register(now, service, items, token, registered))
     }
 
-    /// Returns the next item to write. A deregistered item may have been registered again under an ID that differs only
-    /// in case. Deregistering the old ID would then remove the new item, so this method returns the new item instead.
+    /// Returns the next service or check to sync to the catalog.
+    ///
+    /// Catalog IDs are case-insensitive, so deregistering `web` would also remove a newly registered `Web`. In that
+    /// case the deregistration is dropped, and the new item is written instead.
     fn item_to_write(&mut self) -> Option<Item> {
         loop {
             let item = self.sync.dirty().map(|(item, _)| item).find(|item| self.may_write(item))?.clone();
@@ -152,8 +154,8 @@ impl Registrations {
         }
     }
 
-    /// Returns the checks of a service or of the node that must be written to the catalog. Includes only checks that
-    /// use `token`, and only as many as fit in one write.
+    /// Returns the out-of-sync checks of `service`, or of the node if `service` is empty. Includes only checks that use
+    /// `token`, and only as many as fit in one write.
     fn checks_to_write(&self, service: &str, token: &str) -> Vec<Item> {
         let mut items = Vec::new();
         let mut bytes = 0;
@@ -292,9 +294,9 @@ impl Registrations {
         }
     }
 
-    /// Finds the rejected items that conflict with a catalog row. An item conflicts if the row with its ID belongs to a
-    /// different service, which can happen after a restore, for example. The item's token may lack permission to
-    /// replace that row.
+    /// Finds the rejected services and checks whose ID belongs to a different service in the catalog. This can happen
+    /// after a snapshot restore, for example. The rejected item's token may lack permission to replace the other
+    /// service's row.
     fn find_displaced(
         &mut self,
         refused: Vec<Item>,

@@ -41,8 +41,8 @@ const NO_SCRIPTS: &str = "Scripts are disabled on this agent; to enable, configu
 const NO_API_SCRIPTS: &str =
     "Scripts are disabled on this agent from remote calls; to enable, configure 'enable_script_checks' to true";
 
-/// A marker for script checks that a client registered without `agent:write`. The marker is stored as a pseudo-header,
-/// so it is preserved in state files like a check's options.
+/// A marker for a script check whose client lacked `agent:write` when it registered the check. The marker is stored
+/// among the check's HTTP headers, like the check's options, so that state files preserve it.
 const UNPRIVILEGED: &str = ":without-agent-write";
 
 /// The source of a check's status.
@@ -362,8 +362,8 @@ pub(crate) fn mark_unprivileged(check: &mut CheckDefinition) {
     check.header.insert(UNPRIVILEGED.to_owned(), Vec::new());
 }
 
-/// Returns an error if the check runs a program but is not allowed to. The agent's settings decide this by the check's
-/// origin (a file or a client).
+/// Fails if the check runs a program and the agent's settings forbid that. The settings can differ for checks from
+/// configuration files and checks from API clients.
 fn check_scripts_allowed(check: &CheckDefinition, options: &config::Local, origin: Origin) -> Result<(), Error> {
     match (origin, options.api_scripts) {
         _ if !runs_program(check, options) => Ok(()),

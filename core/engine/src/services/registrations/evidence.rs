@@ -33,8 +33,8 @@ impl Registrations {
         self.registry.checks_of(service_id).next().is_some()
     }
 
-    /// Returns the reason why the service does not count as healthy yet. Returns `None` if the service is known to have
-    /// been healthy after `since`.
+    /// Returns the reason why the service does not count as healthy yet, or `None` if it is healthy. Each of its checks
+    /// must have passed after `since`, and the catalog must have accepted that status.
     pub(crate) fn obstacle_to_health(&self, service_id: &str, since: Instant) -> Option<String> {
         self.registry.checks_of(service_id).find_map(|id| {
             let check = self.registry.check(id)?;

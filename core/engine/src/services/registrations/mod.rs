@@ -183,8 +183,8 @@ impl Registrations {
         self.sync.is_settled()
     }
 
-    /// Returns the reason why the servers rejected a write. Returns `None` unless a rejection is keeping the catalog
-    /// out of sync.
+    /// Returns the error message if the catalog is out of sync because the servers rejected a request, and `None`
+    /// otherwise.
     #[must_use]
     pub fn sync_failure(&self) -> Option<Arc<str>> {
         self.sync.failure()

@@ -286,9 +286,12 @@ impl Registrations {
         changes
     }
 
-    /// Returns the deregistration record for an item. The record determines which token removes the item from the
-    /// catalog. The agent's token may be used only if the catalog accepted this item's registration, or if a comparison
-    /// found the row. Otherwise a client could delete another service's row by registering under that row's ID.
+    /// Returns the record for a deregistered service or check, which selects the token for removing it from the
+    /// catalog.
+    ///
+    /// If the catalog has not confirmed the registration, the removal must use the item's own token instead of the
+    /// agent's. Otherwise a client could delete another service's row by registering and then deregistering that row's
+    /// ID. A registration is confirmed by a successful write, or by finding the row in a comparison with the catalog.
     fn deregistration(&self, item: &Item, token: &str, origin: Origin) -> Deregistered {
         let token = self.tokens.of(token, origin).to_owned();
         Deregistered { token, uses_own_token: self.sync.is_unconfirmed(item), service: String::new() }

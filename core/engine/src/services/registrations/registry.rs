@@ -43,8 +43,8 @@ pub(super) struct Check {
     pub(super) critical_since: Option<Instant>,
     /// How long the check may be critical before its service is deregistered.
     pub(super) deregister_after: Option<Duration>,
-    /// The time of the last persisted TTL update, which is the update in the check's state file. `None` if that update
-    /// predates the agent's start.
+    /// The time of the TTL update that is stored in the check's state file. `None` if no update has been stored since
+    /// the agent started.
     pub(super) persisted_at: Option<Instant>,
     /// Whether the check has a state file for its status.
     pub(super) is_persisted: bool,

@@ -82,8 +82,8 @@ impl Registrations {
         all.filter(|(id, origin)| *origin == Origin::File && !named.contains(id)).map(|(id, _)| id.clone()).collect()
     }
 
-    /// Returns a change that deletes a state file if `check` replaces a client's check. The deleted file is that of the
-    /// replaced check.
+    /// Deletes the state file of a client-registered check when `check`, from the configuration, takes over its ID.
+    /// Returns the deletion for the caller to apply, or `None` if no client registered that ID.
     fn replace_client_check(&self, check: &CheckDefinition) -> Option<StateFileChange> {
         let old = self.registry.check(&check.id)?;
         (old.origin == Origin::Client).then(|| delete(CHECKS, &check.id))

@@ -7,11 +7,11 @@ use crate::api::health::{CRITICAL, WARNING};
 /// immediately.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Thresholds {
-    /// The success threshold. The status changes to match a successful result only after this many consecutive
-    /// successes.
+    /// The number of consecutive successes required before the status changes. Both passing and warning results count
+    /// as successes.
     before_passing: u64,
-    /// The failure thresholds. They give the number of consecutive failures that changes the status to warning, and the
-    /// number that changes it to critical.
+    /// The number of consecutive failures after which the status becomes warning. `before_critical` is the
+    /// corresponding threshold for critical.
     before_warning: u64,
     before_critical: u64,
     successes: u64,

@@ -19,7 +19,8 @@ pub(super) enum Due {
     Expiry(String),
     /// This check should run.
     Run(String),
-    /// The deferred output of this check should be written to the catalog.
+    /// This check's output is due to be written to the catalog. The write was deferred because the status did not
+    /// change.
     Output(String),
     /// The result of this run is overdue.
     RunTimeout(CheckRunId),
@@ -34,7 +35,7 @@ pub(super) struct Schedule {
     ready: Deadlines<String>,
     /// The check ID of each run in progress.
     running: BTreeMap<CheckRunId, String>,
-    /// The ID of each check's run in progress, by check ID.
+    /// The runs in progress, keyed by check ID. This map is the inverse of `running`.
     run_of_check: BTreeMap<String, CheckRunId>,
     last_run: CheckRunId,
 }

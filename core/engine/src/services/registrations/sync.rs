@@ -28,8 +28,7 @@ use crate::time::{Duration, Instant};
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 /// The maximum random delay between the return of a leader and the next sync (Consul's `syncStaggerIntv`).
 const MAX_STAGGER: Duration = Duration::from_secs(2);
-/// The minimum pause before an extra comparison. A rejected write can trigger such a comparison, but no sooner than
-/// this long after the previous one.
+/// The minimum time between two full comparisons with the catalog, when a rejected write triggers the second one early.
 const RECHECK_PAUSE: Duration = Duration::from_secs(1);
 /// A fallback timeout for requests, which normally fail much earlier.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -96,11 +95,11 @@ pub(super) enum NodeRow {
     /// The agent's token is not allowed to write the row. Registrations still include the node, because their own
     /// tokens may have that permission.
     Refused,
-    /// The servers also denied a registration that included the node. Further registrations ask the servers to keep the
-    /// row unchanged.
+    /// Both the agent's token and a registration's own token were denied when writing the node's row. Further
+    /// registrations ask the servers to leave the row unchanged.
     Keep,
-    /// Registrations include a copy of the row, as read by the last comparison. This is the fallback if the active
-    /// protocol version has no way to ask the servers to keep the row unchanged.
+    /// Registrations leave the node's row unchanged by sending back the copy that was last read from the catalog. This
+    /// is the fallback if the active protocol version is too old for `Keep`.
     Repeat,
 }
 
@@ -179,8 +178,8 @@ pub(super) struct Sync {
     is_consistent: bool,
     /// Whether the current failure has already been reported.
     unreachable_reported: bool,
-    /// Whether the servers rejected a write. The first flag covers the time since the last comparison, and the second
-    /// covers the time between the last two comparisons.
+    /// Whether the servers rejected a write in the current sync period (first flag) and in the previous one (second
+    /// flag). Each full comparison with the catalog starts a new period.
     refused: (bool, bool),
     next_comparison: Instant,
     revision: u64,
@@ -245,8 +244,8 @@ impl Sync {
         self.dirty.contains_key(item)
     }
 
-    /// Returns whether the catalog has not accepted the item's current state yet. In that case, the catalog row with
-    /// this ID may belong to a different service.
+    /// Returns whether the item's latest change is still unsynced or was rejected. If so, the catalog row with this ID
+    /// may belong to a different service.
     pub(super) fn is_unconfirmed(&self, item: &Item) -> bool {
         self.is_dirty(item) || self.refusals.contains_key(item)
     }
@@ -287,7 +286,8 @@ impl Sync {
         self.displaced.remove(item)
     }
 
-    /// Returns the reason for a rejection, if that rejection is keeping the catalog out of sync.
+    /// Returns the error message if the catalog is out of sync because the servers rejected a request, and `None`
+    /// otherwise.
     pub(super) fn failure(&self) -> Option<Arc<str>> {
         let of_item = || self.refusals.values().next().map(|refusal| &refusal.cause);
         self.read_refusal.as_ref().or(self.node_refusal.as_ref()).or_else(of_item).cloned()
@@ -429,9 +429,9 @@ impl Sync {
         }
     }
 
-    /// Prepares to retry a rejected write with the next fallback, such as another token. Returns whether the write
-    /// should be retried immediately, which requires that a fallback remains. `has_default_token` indicates whether a
-    /// deregistration without a token can use the default token.
+    /// Switches a rejected write to its next fallback, such as another token. Returns `true` if there is a fallback, in
+    /// which case the caller should retry immediately. `has_default_token` tells whether a default token is available
+    /// for deregistering an item that has no token.
     pub(super) fn try_fallback(&mut self, write: &Write, error: &Error, has_default_token: bool) -> bool {
         if !write.registers {
             let Some(first) = write.items.first().and_then(|(item, _)| self.deregistered.get_mut(item)) else {

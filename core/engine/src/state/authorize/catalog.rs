@@ -159,8 +159,9 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Returns whether the caller is allowed to know that a row does not exist. A write to the row would reveal this.
-    /// The caller needs permission to write such a row and to read all rows of the node.
+    /// Returns whether the caller may learn that a service or check does not exist, as the result of a write would
+    /// reveal. This requires write access to the node or to `claimed_service`, and read access to all of the node's
+    /// rows.
     fn may_learn_absence(&self, node: &str, claimed_service: &str) -> bool {
         let may_write = self.authority.may_write_node(node)
             || !claimed_service.is_empty() && self.authority.may_write_service(claimed_service);

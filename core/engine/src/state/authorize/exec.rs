@@ -7,8 +7,8 @@ use crate::api::session::{Behavior, NewSession, Session};
 use crate::api::{Request, acl};
 use crate::rules::acl::{Authority, command_of_job_key};
 
-/// Returns the name of the command that a new session is for. The session must have a TTL and must delete its keys when
-/// it ends, because a `command` rule allows only such sessions.
+/// Returns the command's name if `session` is being created to run a named command. Returns `None` if the session lacks
+/// a TTL or the `delete` behavior, because a `command` rule does not cover such sessions.
 pub(super) fn command_of_new_session(session: &NewSession) -> Option<&str> {
     let is_ephemeral = session.ttl.duration().is_some() && Behavior::named(&session.behavior) == Some(Behavior::Delete);
     session.name.strip_prefix(NAMED_SESSION_PREFIX).filter(|_| is_ephemeral)

@@ -121,7 +121,8 @@ fn sees_secrets(authority: &Authority) -> bool {
     authority.acl_access() >= Access::Write
 }
 
-/// Returns the index to report for an empty result. A more precise index would reveal that results are hidden.
+/// Returns the index to report for an empty result. The index is deliberately coarse, so that the caller cannot tell
+/// whether ACL filtering removed any results.
 fn empty_result_index(store: &Store, request: &Request) -> Index {
     let changed = match request {
         Request::Kv(_) => store.kv_changed(),
@@ -249,14 +250,16 @@ pub(crate) fn fingerprint(
     hasher.finish()
 }
 
-/// Returns `changed` if the caller may read the request's target, and 0 otherwise. The result is the index of the last
-/// change that the caller can see.
+/// Hides the index of a change from callers that may not read the requested key, service or node. Returns 0 for such
+/// callers, and `changed` for all others.
 pub(crate) fn visible_change(authority: &Authority, request: &Request, changed: Index) -> Index {
     if may_read_target(authority, request) { changed } else { Index(0) }
 }
 
-/// Returns the index at which the token's rules last changed. Returns 0 unless the request's result is a filtered list.
-/// A read of a single key must report the key's modify index, which clients use for check-and-set.
+/// Returns the index at which the token's rules last changed, because such a change can alter an ACL-filtered list.
+///
+/// Returns 0 for transactions, ACL requests and single-key reads. A single-key read must report the key's own modify
+/// index, which clients use for check-and-set.
 pub(crate) fn rules_index(store: &Store, secret: &str, request: &Request) -> Index {
     match request {
         Request::Kv(kv::Request::Get { .. } | kv::Request::GetWithTtl { .. }) | Request::Txn(_) | Request::Acl(_) => {
@@ -283,8 +286,9 @@ pub(crate) fn may_read_target(authority: &Authority, request: &Request) -> bool 
     }
 }
 
-/// Removes the prepared queries that the caller may not read, and redacts the tokens of the remaining queries. A query
-/// that no rule applies to is omitted from listings, but any caller that knows its ID can read it.
+/// Removes the prepared queries that the caller may not read, and redacts the tokens of the remaining queries. ACL
+/// rules do not cover queries that are addressed only by ID. Listings omit those queries, but any caller can read one
+/// by its ID.
 fn filter_queries(authority: &Authority, request: &Request, queries: &mut Queries) -> Result<(), Error> {
     if sees_secrets(authority) {
         return Ok(());

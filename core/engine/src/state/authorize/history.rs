@@ -9,8 +9,8 @@ use crate::id::Index;
 use crate::rules::acl::{Access, Authority};
 use crate::state::store::Store;
 
-/// Returns the permission to check before a request is evaluated. At that point, the request's result or effect is not
-/// known yet.
+/// Returns the permission that a key history request needs up front. Checks that depend on the affected keys follow
+/// when the request is evaluated.
 pub(super) fn need_of(request: &Request) -> Need<'_> {
     match request {
         Request::Prefixes { .. } => Need::Token,

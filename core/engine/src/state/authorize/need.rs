@@ -87,8 +87,8 @@ pub(crate) enum Need<'a> {
     OwnToken(&'a str),
     /// Permission to read policies, roles and tokens, except for the tokens' secrets.
     ReadAcl,
-    /// Permission to manage tokens. It is required only if the token with this ID exists, so any caller may learn that
-    /// the token does not exist.
+    /// Permission to clone the token with this ID, which requires permission to manage tokens. If the token does not
+    /// exist, no permission is needed to learn that.
     CopyToken(&'a str),
     /// Permission to manage tokens, which is equivalent to full access.
     Manage,

@@ -27,8 +27,10 @@ use crate::api::changes::{Batch, EventKind, Position, Request, ResetReason, Scop
 use crate::id::Index;
 use crate::rules::acl::Authority;
 
-/// Returns the scope of a stream in a datacenter. If the server does not know the datacenter's ID yet, the ID is copied
-/// from the client's position. A later read can then still detect a rebuilt cluster.
+/// Returns a change stream's `Scope`, which identifies its selection, the caller's permissions and the cluster.
+///
+/// If this server does not know the datacenter's `id` yet, the scope keeps the cluster ID from the client's position. A
+/// later read can then still detect that the cluster was rebuilt.
 pub(crate) fn scope(datacenter: &str, id: Option<Uuid>, request: &Request, authority: &Authority) -> Scope {
     let former = request.position.as_ref().and_then(|position| position.scope).map_or(0, |scope| scope.cluster);
     let cluster = id.map(|id| id.as_u64_pair()).map_or(former, |(high, low)| (high ^ low).max(1));
@@ -37,10 +39,11 @@ pub(crate) fn scope(datacenter: &str, id: Option<Uuid>, request: &Request, autho
     Scope { selectors: hasher.finish(), permissions: authority.read_digest(), cluster }
 }
 
-/// Returns the events after a position, or the first part of the full state if there is no position.
+/// Returns the change stream's events after `position`. A client without a position gets the first part of the full
+/// state.
 ///
-/// Returns `None` if `may_search` is false and the read would have to scan the store or a large service. Only the
-/// leader may pass a position that is ahead of the store.
+/// Scanning the store or a large service requires `may_search`. Without it, such a read returns `None`. Only the leader
+/// may pass a position that is ahead of the store.
 pub(crate) fn read(source: &Source<'_>, position: Option<&Position>, may_search: bool) -> Option<Batch> {
     let full_state = |kind| may_search.then(|| page::first(source, kind, Index(0)));
     let reset = |reason| full_state(EventKind::Reset(reason));

@@ -14,12 +14,12 @@ use crate::api::kv::Key;
 use crate::id::Index;
 use crate::state::store::changes::KeyChange;
 
-/// The maximum size of the catch-up updates in one part. These updates refresh data that earlier parts have already
-/// sent.
+/// The maximum size of the catch-up updates in one part of a multi-part transfer. Catch-up updates resend data that has
+/// changed since an earlier part delivered it.
 const CATCH_UP_BYTES: usize = 8 * BATCH_BYTES;
 
-/// Returns the first part of the data to send. The data is the changes after the index `base`, or the full state if
-/// `base` is 0.
+/// Starts a transfer and returns its first part. The transfer covers all changes after the index `base`, or the full
+/// state if `base` is 0.
 pub(super) fn first(source: &Source<'_>, kind: EventKind, base: Index) -> Batch {
     let index = source.store.visible_index();
     let mut event = Event::new(kind, index);
@@ -33,8 +33,8 @@ pub(super) fn first(source: &Source<'_>, kind: EventKind, base: Index) -> Batch 
     finish(source, event, base, last)
 }
 
-/// Returns the next part. `sent` is the index at which the previous part was sent. Returns `None` if the updates to the
-/// earlier parts are too large.
+/// Returns the next part of a multi-part transfer. `sent` is the store's index at the time of the previous part.
+/// Returns `None` if too much of the already delivered data has changed since then.
 pub(super) fn next(source: &Source<'_>, sent: Index, Partial { base, last }: &Partial) -> Option<Batch> {
     let mut event = Event::new(EventKind::Part, source.store.visible_index());
     let was_sent = |key: &Key| if let Mark::Key(last) = last { key <= last } else { true };
@@ -60,8 +60,8 @@ pub(super) fn next(source: &Source<'_>, sent: Index, Partial { base, last }: &Pa
     })
 }
 
-/// Fills `event` with the changes that are newer than the index `base`. The scan resumes after the mark `after`. If the
-/// batch becomes full, returns the mark of the last added change.
+/// Fills `event` with the changes that are newer than the index `base`. `after` is the last key or service that was
+/// already sent. If the batch fills up, returns the last key or service added, so that the next batch can resume there.
 fn fill(source: &Source<'_>, event: &mut Event, base: Index, after: Option<&Mark>) -> Option<Mark> {
     let all = &source.selection.services[..];
     let (keys, services) = match after {

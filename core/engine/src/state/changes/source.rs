@@ -23,8 +23,8 @@ pub(crate) struct Source<'a> {
     pub(crate) selection: &'a Selection,
     pub(crate) authority: &'a Authority,
     pub(crate) scope: Scope,
-    /// The last index at which the caller's ACL rules may have changed. It is used only if the client's position has no
-    /// scope.
+    /// The last index at which the caller's ACL rules may have changed. It detects changed permissions only when the
+    /// client's position lacks a `Scope`, which normally carries a hash of them.
     pub(crate) rules_changed: Index,
     /// The size limit of the batch. It is [`BATCH_BYTES`], or less in simulations.
     pub(crate) batch_bytes: usize,
@@ -53,8 +53,7 @@ impl Source<'_> {
         instances
     }
 
-    /// Returns whether the store still knows every deletion of a selected key after `index`. The store knows a deletion
-    /// as long as it keeps the tombstone.
+    /// Returns whether the store still has the tombstones of all selected keys that were deleted after `index`.
     pub(super) fn knows_deletions_after(&self, index: Index) -> bool {
         self.selection.ranges.is_empty() || self.store.tombstone_floor() <= index
     }

@@ -13,9 +13,9 @@ use crate::rng::Rng;
 use crate::state::store::Store;
 use crate::time::Duration;
 
-/// The number of leading instances that are searched for one on the `near` node. A matching instance is moved to the
-/// front. If coordinates are known, that instance is already near the front. Without coordinates, a longer search is
-/// not worthwhile.
+/// How far down the sorted results to look for an instance that runs on the `near` node itself. Such an instance is
+/// moved to the front. With network coordinates, sorting already puts it close to the front. Without them, a longer
+/// search is not worthwhile.
 const SEARCH_DEPTH: usize = 10;
 
 /// The parameters for executing a prepared query.

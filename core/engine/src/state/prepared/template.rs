@@ -144,7 +144,8 @@ mod tests {
         Query { name: name.to_owned(), template, service, ..Query::default() }
     }
 
-    /// Renders `text` in a template. The template is named `geo-` and has this regular expression.
+    /// Substitutes the variables in `text` for the requested `name`. Uses a template named `geo-` with the regular
+    /// expression `regexp`.
     fn filled(text: &str, regexp: &str, name: &str) -> Result<String, String> {
         let service = Service { service: text.to_owned(), ..Service::default() };
         render(&template("geo-", regexp, service), name).map(|query| query.service.service)

@@ -68,10 +68,11 @@ pub(super) struct Backlog {
     ends: OrdMap<SessionId, Vec<EndedSession>>,
     /// The number of rows that still have to be deleted, by the index of the deletion.
     deleted: OrdMap<Index, usize>,
-    /// The number of unsettled rows for each lock delay.
+    /// For each lock delay, the number of rows that it has not been written to yet.
     delays: OrdMap<Delay, usize>,
-    /// The number of locks that each session has lost to a tree deletion, counting only unsettled rows. The key is the
-    /// session and the index of the deletion. A session's entries are removed when the session ends.
+    /// The number of locked keys that a prefix deletion has removed, keyed by the lock's session and the deletion's
+    /// index. A key counts only until the deletion is written to its row. A session's entries are removed when the
+    /// session ends.
     lost: OrdMap<(SessionId, Index), usize>,
 }
 
@@ -114,7 +115,7 @@ impl Backlog {
         self.trees.is_empty() && self.ends.is_empty()
     }
 
-    /// Returns whether a row with `prefix` may be unsettled.
+    /// Returns whether the backlog may hold a pending change for any key under `prefix`.
     pub(super) fn may_concern(&self, prefix: &[u8]) -> bool {
         !self.ends.is_empty() || self.trees.keys().any(|tree| tree.starts_with(prefix) || prefix.starts_with(tree))
     }
@@ -130,8 +131,8 @@ impl Backlog {
         self.deleted.get_max().map(|(index, _)| *index)
     }
 
-    /// Returns the index of the last deletion that still has unsettled rows. Only deletions up to and including `up_to`
-    /// are considered.
+    /// Returns the index of the newest pending deletion at or before `up_to`. A deletion is pending until it has been
+    /// written to all of its rows.
     pub(super) fn last_deletion(&self, up_to: Index) -> Option<Index> {
         self.deleted.range(..=up_to).next_back().map(|(index, _)| *index)
     }
@@ -184,8 +185,10 @@ impl Backlog {
         Some((key, Delay::after(end.index, &end.session)?))
     }
 
-    /// Returns the two backlog entries that may affect a row, in the order in which they apply. The first is set if the
-    /// session that holds the row's lock has ended. The second is set if a tree that contains the row was deleted.
+    /// Returns the backlog entries that affect a row, in the order in which they apply:
+    ///
+    /// - the ended session that held the row's lock, if any;
+    /// - the prefix deletion that covers the row, if any.
     fn history(&self, row: &Fields<'_>) -> (Option<&EndedSession>, Option<(&Key, &DeletedTree)>) {
         let tree_at = |length: &usize| {
             let (prefix, trees) = self.trees.get_key_value(row.key.get(..*length)?)?;

@@ -61,11 +61,11 @@ impl Store {
         entry.map_or_else(|| KeyChange::Deleted(key.clone()), |row| KeyChange::Written(Arc::new(row.entry())))
     }
 
-    /// Returns the keys in a range that have changed since the index `since`, in byte order. If the key `after` is in
-    /// the range, the result starts after that key.
+    /// Returns the keys in `range` that have changed since the index `since`, in byte order. If `after` is a key in the
+    /// range, the result starts with the next key.
     ///
-    /// If `since` is 0, returns all existing keys and no deletions. Otherwise the result also has deletions, but some
-    /// may be missing if `since` is below [`tombstone_floor`](Self::tombstone_floor).
+    /// If `since` is 0, the result has all existing keys and no deletions. Otherwise it includes deleted keys. Some
+    /// deletions may be missing if `since` is below [`tombstone_floor`](Self::tombstone_floor).
     pub(crate) fn key_changes<'s>(
         &'s self,
         range: &KeyRange,

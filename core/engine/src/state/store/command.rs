@@ -62,8 +62,8 @@ pub enum Command {
         /// `true` if the session expired, or `false` if a client destroyed it.
         expired: bool,
     },
-    /// Ends the lock delays of the listed keys. Each key is paired with the index at which its delay began. A delay
-    /// that began at another index is kept.
+    /// Ends the lock delays of the listed keys. Each key is paired with the start index of the delay to end. If the
+    /// key's current delay has a different start index, that delay is kept.
     EndLockDelays(Vec<(Key, Index)>),
     /// Performs several operations on keys and the catalog atomically.
     Txn(Vec<txn::Op>),

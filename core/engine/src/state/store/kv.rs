@@ -85,7 +85,8 @@ pub(super) enum Refusal {
     NotHeld,
 }
 
-/// The settings for sweeping. Sweeping writes a large change to the rows in small steps.
+/// The settings for sweeping. A large change, such as deleting a big tree, is visible to readers at once. Sweeping then
+/// updates the affected rows in small steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sweeping {
     /// The minimum number of keys in a large change. Large changes are written incrementally.
@@ -95,7 +96,7 @@ pub struct Sweeping {
 }
 
 impl Default for Sweeping {
-    /// Returns settings with which every change is written immediately. They suit a table that is never swept.
+    /// Returns settings that write every change to the rows immediately, so the table needs no sweeping.
     fn default() -> Self {
         Self { large_change: usize::MAX, rows: usize::MAX }
     }
@@ -237,8 +238,8 @@ impl Table {
         (latest, Response::KvEntries(Read::new(found)))
     }
 
-    /// Visits all entries whose keys begin with `prefix`, in byte order. Returns the last index at which such a key was
-    /// changed, or may have been deleted.
+    /// Calls `visit` for each entry whose key begins with `prefix`, in byte order. Returns the last index at which any
+    /// key under the prefix may have been written or deleted.
     fn visit_under<'a>(&'a self, prefix: &'a [u8], mut visit: impl FnMut(Row<'a>)) -> Index {
         let mut latest = Index(0);
         for row in self.rows.under(prefix) {
@@ -254,11 +255,11 @@ impl Table {
     }
 
     /// Returns the keys that begin with `prefix`. Each key is truncated after the first `separator` that follows the
-    /// prefix.
+    /// prefix, so all keys in a folder collapse into one name.
     ///
-    /// The scan still visits the keys inside a folder, because the listing's index must reflect the latest write to any
-    /// key under the prefix, as in Consul. All keys in a folder are adjacent, so visiting them needs no allocation and
-    /// no search for the separator.
+    /// The scan cannot skip the contents of a folder: as in Consul, the listing's index must reflect the latest write
+    /// to any key under the prefix. Visiting those keys needs no allocation and no search for the separator, because
+    /// they are adjacent.
     pub(super) fn keys(&self, prefix: &[u8], separator: &[u8]) -> (Index, Response) {
         let (mut all, mut lengths, mut folded) = (Vec::new(), Vec::new(), None);
         let latest = self.visit_under(prefix, |row| {
@@ -336,9 +337,9 @@ impl Table {
         Self { tombstones: Tombstones::default(), locks: self.locks.restored(index), changed: index, ..self }
     }
 
-    /// Starts lock delays after a restore at `index`, because former lock holders may still be working. A key gets a
-    /// delay if it is now unlocked, but had a lock or a lock delay in the `former` table. `sessions` are the sessions
-    /// from before the restore.
+    /// Starts lock delays after a restore at `index`, because former lock holders may still be working. `former` and
+    /// `sessions` are the state before the restore. Each key that had a lock or a lock delay in `former` gets a delay,
+    /// unless the key is locked in the restored table.
     pub(super) fn inherit_delays<'a>(
         &mut self,
         index: Index,
@@ -451,8 +452,9 @@ impl Table {
         self.tombstones.expire(up_to, self.backlog.last_deletion(up_to));
     }
 
-    /// Removes some reaped tombstones and settles some rows. Returns whether work remains. The table also keeps the
-    /// `sweeping` settings for later large changes.
+    /// Performs one step of background cleanup, and returns whether work remains. The step removes some reaped
+    /// tombstones, and writes pending changes to some rows. The table also stores the `sweeping` settings, and uses
+    /// them for later large changes.
     pub(super) fn sweep(&mut self, sweeping: Sweeping) -> bool {
         const BATCH_ROWS: usize = 1024;
         self.sweeping = sweeping;

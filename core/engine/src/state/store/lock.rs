@@ -35,7 +35,7 @@ impl Delay {
         (!session.lock_delay.is_zero()).then_some(Self { since: ended, length: session.lock_delay })
     }
 
-    /// Returns the start of a range that covers all lock delays that began after `index`.
+    /// Returns the lower bound for a range scan over the lock delays that began after `index`.
     pub(super) fn first_after(index: Index) -> Self {
         Self { since: index.next(), length: Duration::ZERO }
     }

@@ -134,7 +134,7 @@ pub enum StoreChange {
     Key(api::kv::Key),
     /// Many keys with this prefix were deleted or unlocked.
     Tree(api::kv::Key),
-    /// The query results that this topic covers have changed.
+    /// The results of the queries on this topic have changed.
     Topic(Topic),
     /// The whole state was replaced.
     Everything,
@@ -261,8 +261,8 @@ impl Store {
         done(self.end_invalid_sessions(index, affected), topics)
     }
 
-    /// Returns the stored node that has the same ID as `node` but another name. Registering `node` would replace that
-    /// stored node. A node that runs an agent is never returned, because gossip manages such nodes.
+    /// Returns the stored node that would be renamed by registering `node`, because it has the same ID but another
+    /// name. Nodes that run an agent are excluded, because gossip manages them.
     pub(crate) fn renamed_by(&self, node: &Node) -> Option<&Arc<Node>> {
         if self.protocol < Protocol::V9 || self.node(&node.name).is_some() || Uuid::try_parse(&node.id).is_err() {
             return None;
@@ -537,7 +537,7 @@ impl Store {
     }
 }
 
-/// The minimum number of rows that an expensive query scans.
+/// The number of scanned rows at which a query counts as expensive.
 pub(crate) const LONG_QUERY: usize = 256;
 
 /// The changes that result from ending sessions.

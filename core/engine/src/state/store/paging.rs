@@ -54,8 +54,8 @@ impl Store {
         QueryResult { index: index.max(Index(1)), changed, reply: Ok(Response::KvPage(Read::new(Box::new(page)))) }
     }
 
-    /// Returns the names of keys and folders after the request's continuation marker, in byte order. Each name is
-    /// paired with its first readable row.
+    /// Lists the keys and folders after `request.after`, in byte order. A key is paired with its row. A folder is
+    /// paired with the first readable row inside it.
     fn listing<'a>(
         &'a self,
         request: &'a PageRequest,
@@ -105,7 +105,7 @@ mod tests {
         store
     }
 
-    /// Follows the markers to the end, and returns the names on each page.
+    /// Reads all pages of a listing, and returns the key and folder names on each page.
     fn pages(store: &Store, mut request: PageRequest, is_readable: impl Fn(&[u8]) -> bool) -> Vec<Vec<Key>> {
         let mut pages = Vec::new();
         loop {

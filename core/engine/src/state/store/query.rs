@@ -47,7 +47,7 @@ pub enum StoreQuery<'a> {
     Session(&'a api::session::Request),
     /// A transaction.
     Txn(&'a api::txn::Request),
-    /// A request for the definitions of prepared queries. Executing a query needs more than the store.
+    /// A request for the definitions of prepared queries. The store alone cannot execute a prepared query.
     Prepared(&'a api::prepared::Request),
     /// A request for tokens.
     Acl(&'a api::acl::Request),

@@ -20,14 +20,15 @@ use crate::api::{Error, Response};
 use crate::id::Index;
 use crate::protocol::Protocol;
 
-/// The upper limit for an image's index. A restore raises all later indexes, which must still fit in 64 bits.
+/// The upper limit for the index of a snapshot that is restored. Later writes get higher indexes, so the limit leaves
+/// room for them in 64 bits.
 const MAX_INDEX: Index = Index(1 << 62);
 
 const OVERTAKEN: &str =
     "the snapshot was not restored, because another restore has completed since this one was requested";
 
-/// A decoder for an image that will replace the store's state. Both real restores and checks of whether a restore would
-/// succeed use this type.
+/// A decoder for a snapshot image that will replace the store's state. It is also used to check whether a restore would
+/// succeed.
 #[derive(Clone, Debug)]
 pub struct Candidate(Decoder);
 
@@ -134,8 +135,9 @@ impl fmt::Debug for Staging {
 }
 
 impl Store {
-    /// Describes the restore in progress: returns its ID, its number of chunks, and the log index (not the visible
-    /// index) of its last step. A restore that makes no progress for a long time has been abandoned and can be aborted.
+    /// Returns the restore in progress as `(ID, number of chunks, log index of the last step)`. The index is a raw log
+    /// index, not a visible index. The caller can treat a restore as abandoned, and abort it, if it makes no progress
+    /// for a long time.
     #[must_use]
     pub fn restoring(&self) -> Option<(Uuid, u32, Index)> {
         self.staging.as_ref().map(|staging| (staging.id, staging.pieces(), staging.last_step))

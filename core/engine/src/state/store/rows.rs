@@ -16,8 +16,8 @@ use super::table::end_of;
 use crate::api::kv::{Entry, Key};
 use crate::id::{Index, SessionId};
 
-/// The maximum length of a value that shares one buffer with its key. These buffers must stay small, because they can
-/// outlive their rows. The tree's inner nodes keep a copy of each leaf's original first key, even after that row is
+/// The maximum length of a value that is stored in the same buffer as its key. The limit is small because such a buffer
+/// can outlive its row: an inner node of the tree may still use the buffer as a separator key after the row is
 /// replaced.
 const PACKED_VALUE_BYTES: usize = 256;
 
@@ -183,8 +183,8 @@ impl OwnedRow {
     }
 }
 
-/// The result shares the row's memory. Only a [released](Row::released) row is copied, because it differs from the
-/// stored row.
+/// Shares the stored row's memory instead of copying it. The exception is a [released](Row::released) row, which must
+/// be copied because the stored row still has its lock.
 impl From<Row<'_>> for OwnedRow {
     fn from(row: Row<'_>) -> Self {
         let holder = row.rare.as_ref().and_then(|rare| rare.session);

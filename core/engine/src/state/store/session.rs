@@ -203,7 +203,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Loads from an image the index at which a node's sessions last changed. All sessions must be loaded first.
+    /// Restores, from a snapshot, the index of the last change to a node's sessions. All sessions must be loaded first.
     pub(super) fn load_node_changed(&mut self, name: &Name, changed: Index) -> Result<(), &'static str> {
         let limit = self.changed;
         let node = self.by_node.get_mut(name).filter(|node| (node.changed..=limit).contains(&changed));

@@ -114,9 +114,10 @@ impl Tombstones {
         self.sweep(usize::MAX);
     }
 
-    /// Reaps tombstones like [`reap`](Self::reap), but leaves their removal to [`sweep`](Self::sweep). `other` is the
-    /// index of a pending deletion, which has no tombstone yet. That index is at most `up_to`, and also raises the
-    /// floor.
+    /// Reaps tombstones like [`reap`](Self::reap), but leaves their removal to [`sweep`](Self::sweep).
+    ///
+    /// Pending deletions have no tombstones yet, so the caller passes the index of the newest one up to `up_to` as
+    /// `other`. The floor is raised to at least that index.
     pub(super) fn expire(&mut self, up_to: Index, other: Option<Index>) {
         let reaped = || self.by_index.range(..(up_to.max(self.floor).next(), Key::new()));
         let newest = reaped().next_back().map(|(index, _)| *index);

@@ -53,7 +53,7 @@ fn on_keys(ops: &[KvOp]) -> Vec<txn::Op> {
     ops.iter().cloned().map(txn::Op::from).collect()
 }
 
-/// Applies a transaction as if its proposer knew of all current lock delays.
+/// Applies a transaction, ignoring any lock delays that have already begun.
 fn transact(store: &mut Store, ops: &[KvOp]) -> (Outcome, Vec<StoreChange>) {
     let judged_at = store.visible_index();
     let ops = prepare(&on_keys(ops), |_, session| Some(Mode::Lock { session, judged_at }));

@@ -35,8 +35,8 @@ pub(crate) struct Reader<'a> {
 pub(crate) enum Evaluation {
     /// The reply, without the results that the caller may not read.
     Answer(Reply),
-    /// The result has not changed. `seen` is a hash of the part of the result that the caller can see. It is `None` if
-    /// the caller can see the whole result.
+    /// The result has not changed, so the query blocks. `seen` is a hash of the results that are visible to the caller,
+    /// or `None` if nothing is hidden from the caller.
     Block { seen: Option<u64> },
     /// The read was deferred, either by [`IfUnchanged::Defer`] or by the `fetch` argument of [`evaluate`].
     Deferred,

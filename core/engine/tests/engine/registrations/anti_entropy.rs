@@ -353,7 +353,8 @@ fn large_registrations_are_split() {
     bench.assert_agreement();
 }
 
-/// IDs are case-insensitive in the catalog, so removing one spelling also removes the other.
+/// Checks that a service stays registered when its ID changes only in case. Catalog IDs are case-insensitive, so
+/// deregistering the old spelling could also remove the new one.
 #[test]
 fn service_renamed_in_case_stays_registered() {
     for (before, after) in [("web", "Web"), ("Web", "web")] {

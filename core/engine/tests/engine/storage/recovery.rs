@@ -99,8 +99,8 @@ impl Server {
         position
     }
 
-    /// Installs a snapshot from the leader. The snapshot is far ahead of this server's log. `is_noted` is true if the
-    /// log records the snapshot before the power fails.
+    /// Installs a snapshot from the leader that is far ahead of this server's log. If `is_noted` is false, only the
+    /// snapshot file is written, as if the power failed before the log recorded the snapshot.
     fn install(&mut self, is_noted: bool) -> Position {
         let position = Position { index: Index(self.last.index.0 + 100), term: Term(2) };
         self.store.note_applied(position.index);

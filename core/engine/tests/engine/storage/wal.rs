@@ -184,8 +184,8 @@ impl Bench {
         self.places.iter().filter(|(file, _, _)| self.disk.0.contains_key(file)).cloned().collect()
     }
 
-    /// Goes through the bytes of a write, and flips one bit at a time. Recovery must detect each flip, unless the bit
-    /// is in the trailing padding.
+    /// Flips one bit in each byte of a write, one byte at a time. Checks that recovery detects each flip, unless the
+    /// byte is trailing padding.
     fn check_flips(&self, place: &(FileName, usize, usize), bit: u32) -> Result<(), TestCaseError> {
         let (file, begin, end) = place;
         for offset in *begin..*end {
@@ -206,8 +206,8 @@ struct Step {
     new_term: bool,
     cut: usize,
     values: Vec<Vec<u8>>,
-    /// A snapshot from the leader, to be installed in this step. The number is the offset from the log's last index to
-    /// the snapshot's last index. The flag is true if the snapshot conflicts with the log.
+    /// A snapshot from the leader to install in this step, as `(offset, conflicts)`. The snapshot ends at the log's
+    /// last index plus `offset`. `conflicts` is true if the snapshot conflicts with the log.
     install: Option<(i64, bool)>,
     /// If set, a snapshot is taken after the write. The value is the number of trailing entries that the snapshot
     /// excludes.
@@ -215,8 +215,9 @@ struct Step {
 }
 
 impl Step {
-    /// Returns the arguments of the write. The write never replaces the committed entries that `snapshot` covers. It
-    /// replaces other entries only in a new term.
+    /// Returns the hard state, snapshot position and entries that this step writes to the log in `model`. The step
+    /// never overwrites the committed entries that `snapshot` covers. If it overwrites other entries, it starts a new
+    /// term.
     fn after(&self, model: &Model, snapshot: Position) -> (Option<HardState>, Option<Position>, Vec<Entry>) {
         let conflicts = matches!(self.install, Some((_, true)));
         let is_new = self.new_term || self.cut > 0 || conflicts || model.hard_state.term.0 == 0;

@@ -25,10 +25,9 @@ use proptest::sample::select;
 #[derive(Clone, Debug)]
 enum Step {
     Do(Command),
-    /// Reaps all tombstones except those from the most recent log entries. The value is the number of entries to spare.
+    /// `Reap(n)` reaps all tombstones except those from the last `n` log entries.
     Reap(u64),
-    /// Reaps all tombstones except the most recent ones. The value is the number of recent log entries whose tombstones
-    /// are kept.
+    /// A raft-internal entry without a command.
     Skip,
 }
 
@@ -223,7 +222,8 @@ impl Trial {
         self.check(index, &woken, reaps)
     }
 
-    /// Compares every query result with the model. Also compares it with the same query's result before `index`.
+    /// Checks every query after the entry at `index` was applied. The result must match the model, and its indexes must
+    /// not decrease. The query's watcher must wake if and only if its data changed.
     fn check(&mut self, index: Index, woken: &BTreeSet<Ticket>, reaps: bool) -> Result<(), TestCaseError> {
         prop_assert_eq!(self.store.catalog_changed(), self.model.changed);
         for (n, request) in self.queries.iter().enumerate() {

@@ -343,8 +343,8 @@ proptest! {
         prop_assert!(decode(self::pieces(&store, 100)).expect("a sound store") == store);
     }
 
-    /// One server applies all steps of a restore. Before each step, a second server starts from a snapshot of the first
-    /// server.
+    /// Checks that a server can start from a snapshot taken in the middle of a restore. It must apply the next step
+    /// exactly as the original server does.
     #[test]
     fn restore_continues_after_a_snapshot(store in any_store(), image in any_store(), piece_bytes in 0..300usize) {
         let id = Uuid::from_u128(9);

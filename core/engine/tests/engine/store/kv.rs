@@ -336,7 +336,8 @@ impl Trial {
         self.check(index, &applied.touched, reaps)
     }
 
-    /// Compares every query result with the model. Also compares it with the same query's result before `index`.
+    /// Checks every query after the entry at `index` was applied. The result must match the model, and its indexes must
+    /// not decrease. The query's watcher must wake if and only if its data changed.
     fn check(&mut self, index: Index, touched: &[StoreChange], reaps: bool) -> Result<(), TestCaseError> {
         prop_assert_eq!(self.store.index(), index);
         prop_assert_eq!(self.store.kv_len(), self.model.entries.len());

@@ -37,8 +37,8 @@ pub(crate) fn update(form: Form<'_>) -> Parsing {
     set(datacenter, new_token)
 }
 
-/// Returns a call that writes a token. Fails if the token has rules that would be silently ignored. The rules are
-/// checked here because servers apply a proposal unchanged.
+/// Returns a call that writes a token. Rejects a token whose rules would be silently ignored. This check belongs in the
+/// HTTP layer, because the servers apply a proposed token as it is.
 fn set(datacenter: &str, new_token: NewToken) -> Parsing {
     if Kind::parse(&new_token.kind) == Some(Kind::Client) {
         Policy::check_words(&new_token.rules).map_err(|BadRules(why)| Refusal::bad_request(why))?;
@@ -75,7 +75,8 @@ pub(crate) fn replication(form: Form<'_>) -> Parsing {
     form.call(Request::Replication, Shape::Json)
 }
 
-/// Returns the datacenter that stores the tokens. Fails if ACLs are disabled, so that every ACL request is rejected.
+/// Returns the datacenter that stores the tokens, or an error if ACLs are disabled. ACL endpoints rely on this error to
+/// reject requests while ACLs are disabled.
 pub(crate) fn datacenter(form: Form<'_>) -> Result<&str, Refusal> {
     form.acl_datacenter.ok_or_else(|| Refusal::of(&Error::AclDisabled))
 }

@@ -11,8 +11,8 @@ pub(super) const PROTOCOL: (u8, u8, u8) = (1, 5, 2);
 /// The Serf protocol versions that members report, as (minimum, maximum, current). Serf is memberlist's "delegate".
 const DELEGATE: (u8, u8, u8) = (2, 4, 4);
 
-/// Returns `true` if a tag also exists in Consul, and `false` if it is specific to Lictor. All tags related to
-/// datacenter IDs share one prefix.
+/// Returns `true` if a tag also exists in Consul, and `false` if it is specific to Lictor. Lictor's tags for datacenter
+/// IDs and builds are recognized by their prefixes.
 fn is_consul_tag(tag: &str) -> bool {
     ![EXEC_TAG, IN_MEMORY_TAG, lictor_core::backup::TAG].contains(&tag)
         && !tag.starts_with(DATACENTER_ID_TAG)

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 #[derive(Debug, Default)]
 pub struct EventWriter {
     lines: Lines,
-    /// The result to include in the next `ended` object.
+    /// The node result from the last `Reported` event. It is kept here until the next `Ended` event, whose JSON
+    /// includes it.
     reported: Option<NodeResult>,
 }
 

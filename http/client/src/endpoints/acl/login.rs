@@ -131,7 +131,8 @@ pub struct BindingRule {
     pub selector: String,
     /// The kind of binding: `service`, `node`, `role`, `policy` or `templated-policy`.
     pub bind_type: String,
-    /// The name to bind, which may contain `${value.NAME}`.
+    /// The name of the service, node, role or policy that the rule grants. It may refer to a mapped JWT claim as
+    /// `${value.NAME}`.
     pub bind_name: String,
     /// The variables of a templated policy, such as `Name`.
     #[serde(skip_serializing_if = "is_default", deserialize_with = "or_default")]

@@ -22,9 +22,10 @@ const ATTEMPTS: u32 = 3;
 /// The size of the chunks that are read from the file.
 const CHUNK_BYTES: u64 = 256 << 10;
 
-/// Downloads the state from the leader. `template` selects the datacenter. `elsewhere` is the error that prompted the
-/// download, and it says where the state is stored. This function returns that error if the client requested a stale
-/// read and there is no leader.
+/// Downloads the state from the leader. `template` selects the datacenter.
+///
+/// `elsewhere` is the agent's original error, which says where the state is stored. It is returned to the client if a
+/// stale read fails for lack of a leader.
 pub(super) async fn fetch(
     template: &Call,
     read: &ReadOptions,

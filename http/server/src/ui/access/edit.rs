@@ -201,8 +201,7 @@ fn words(text: &str) -> Vec<String> {
     text.split([',', ' ']).filter(|word| !word.is_empty()).map(str::to_owned).collect()
 }
 
-/// Converts the line endings in `typed` to match those in `stored`. `typed` is the user's input, and `stored` is the
-/// previous text.
+/// Converts the user's input (`typed`) to the line endings of the previously saved text (`stored`).
 fn with_endings_of(stored: &str, typed: &str) -> String {
     if stored.replace("\r\n", "\n") == typed {
         stored.to_owned()

@@ -33,12 +33,12 @@ type Scope = (&'static str, Option<(String, bool)>);
 struct Rule {
     scope: Scope,
     access: Access,
-    /// The indexes of the sources that contain exactly this rule.
+    /// The sources, such as policies, that define exactly this rule. Each value is an index into the list of sources.
     sources: Vec<usize>,
 }
 
-/// Renders the permissions that are effective in the page's datacenter. The permissions combine `grants` and `own`.
-/// `own` holds the rules that are stored in the token itself.
+/// Renders the effective permissions of a token or role in the page's datacenter. Merges the rules from `grants` with
+/// any rules that are stored directly in the token (`own`).
 pub(super) async fn render(reader: &Reader<'_>, grants: &Grants, own: Option<RuleSet>) -> Result<Markup, Failure> {
     let place = reader.place;
     let mut sources = sources(reader, grants).await?;

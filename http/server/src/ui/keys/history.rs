@@ -109,7 +109,7 @@ pub(super) async fn page(reader: &Reader<'_>, key: &Key) -> Result<Content, Fail
     Ok(Content::new(&text(key), &body))
 }
 
-/// Renders the rollback button, and a diff that shows the rollback from `newest` to `version`.
+/// Renders a diff from the key's current value (`newest`) to `version`, and a button that rolls back to `version`.
 fn comparison(place: &Place, version: &Version, newest: &Version, has_ttl: bool) -> Markup {
     let value = |entry: &Option<Arc<Entry>>| entry.as_ref().map(|entry| entry.value.clone()).unwrap_or_default();
     let (label, effect) = (

@@ -29,7 +29,8 @@ const COLUMNS: [Column; 4] = [("Name", "name"), ("Value", ""), ("Size", "size"),
 struct Item {
     key: Key,
     entry: Option<Arc<Entry>>,
-    /// The number of keys that were read for this row. If 0, the size and the modify index are unknown.
+    /// The number of entries counted towards this row's size and modify index. If it is 0, no entry was read and both
+    /// values are unknown.
     keys: usize,
     bytes: usize,
     changed: Index,

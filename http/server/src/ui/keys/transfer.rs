@@ -241,8 +241,8 @@ pub(super) fn import_page(place: &Place, folder: &Key) -> Content {
     import_form(place, folder, ["", ""], None, &html! {})
 }
 
-/// Previews an import. If the user has already confirmed a preview and that preview is still accurate, applies the
-/// import instead.
+/// Handles the import form. The first submission shows a preview, and confirming the preview applies the import. If the
+/// data or the stored keys have changed in between, a new preview is shown instead.
 pub(super) async fn import(visitor: Visitor<'_>, folder: &Key, form: &Form<'_>) -> Result<Submitted, Refusal> {
     let (place, data, prefix) = (visitor.place, form.text("data")?, form.optional("prefix")?);
     let (plan, failure) = match Plan::new(visitor, &data, &prefix).await {

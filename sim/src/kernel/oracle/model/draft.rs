@@ -12,7 +12,7 @@ use crate::kernel::oracle::nodes::Nodes;
 /// The changed rows, by key. Each row has a flag that is true if the command locked the key.
 pub(crate) type Changed = BTreeMap<Bytes, (Option<Row>, bool)>;
 
-/// A set of staged changes on top of the model. The changes use the model's last applied index.
+/// The staged changes of the command that the model is applying. The changes are stamped with that command's log index.
 pub(crate) struct Draft<'a> {
     model: &'a Model,
     changed: Changed,

@@ -147,9 +147,11 @@ impl Watcher {
         Ok(())
     }
 
-    /// Checks that a newly committed entry is on the disks of a majority. The check applies only if this server is the
-    /// first to commit the entry. It uses the latest configuration in the server's log. If that configuration was
-    /// appended in the same step, a majority of the previous configuration also suffices.
+    /// Checks that a majority of the voters have the newly committed entry on disk. Runs only for the first server that
+    /// commits the entry.
+    ///
+    /// The voters come from the latest configuration in that server's log. If the server appended that configuration in
+    /// the same step, a majority of the previous configuration also suffices.
     pub(super) fn newly_committed_is_durable(&self, number: usize, length_before: usize) -> CheckOutcome {
         let Some(last) = self.committed.last() else { return Ok(()) };
         let at = self.committed.len() - 1;

@@ -50,7 +50,7 @@ pub(crate) struct Watcher {
     committed_configurations: Vec<IndexedConfiguration>,
     /// The configuration that an operator has forced on all servers.
     forced: Option<Configuration>,
-    /// The index of the configuration that was last committed before `forced` was set.
+    /// The index of the latest committed configuration at the time when `forced` was set.
     forced_after: Index,
     leaders: BTreeMap<Term, usize>,
     /// The votes of each term, as a map from voter to candidate.
@@ -96,7 +96,8 @@ impl Watcher {
         self.servers.len() - 1
     }
 
-    /// Resets a server's state. Directed tests use this method to start an existing ID on a different disk.
+    /// Forgets the observed state of a server. Directed tests use this method to restart a server with the same ID but
+    /// a different disk.
     pub(crate) fn reset(&mut self, number: usize) {
         self.servers[number] = Server::default();
     }

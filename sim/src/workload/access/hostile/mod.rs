@@ -60,8 +60,8 @@ pub(super) struct Hostile {
     rng: Rng,
     /// The random number generator that decides which reads get a filter or `max_stale`.
     refinements: Rng,
-    /// The open calls. Some calls are sent in pairs so that their replies can be compared. For such a call, the value
-    /// is the other call of the pair.
+    /// The open calls. If a call was sent as one of a pair whose replies are compared, its value is the ID of the other
+    /// call.
     open: BTreeMap<CallId, Option<CallId>>,
     /// The first reply of each pair of calls. The reply is kept for comparison until the second reply arrives.
     halves: BTreeMap<CallId, Reply>,

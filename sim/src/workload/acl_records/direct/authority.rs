@@ -10,7 +10,8 @@ use super::super::validation::INVALID_RULES;
 use super::{apply, new_store, same};
 use crate::check::CheckOutcome;
 
-/// Whether a token may read and write the key `0`, write the service `web`, and change ACLs.
+/// Four access decisions for a token, in this order: read the key `0`, write that key, write the service `web`, and
+/// change ACLs.
 type Decisions = Result<[bool; 4], Error>;
 
 fn decide(store: &Store, id: &str, by_default: bool) -> Decisions {
@@ -34,7 +35,8 @@ fn grants_of<'a>(tables: &'a Tables, token: &'a Token) -> Vec<&'a Grants> {
     own.chain(roles.map(|role| &role.grants)).collect()
 }
 
-/// Returns the decisions in a datacenter that no rule and no local token names.
+/// Returns the expected access decisions for the token `id`. Assumes an unrelated datacenter, in which local tokens and
+/// datacenter-specific rules do not apply.
 fn expected(tables: &Tables, id: &str, by_default: bool) -> Decisions {
     let is_global = |token: &&Token| token.details.iter().all(|details| details.local_to.is_none());
     let token = tables.tokens.get(id).filter(is_global).ok_or(Error::UnknownToken)?;

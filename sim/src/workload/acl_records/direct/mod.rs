@@ -1,5 +1,5 @@
-//! Applies ACL commands directly to two stores that no server holds: a primary and its replica. Without concurrency,
-//! every reply, index and page has exactly one correct value.
+//! Applies ACL commands directly to two standalone stores, a primary and its replica, without any server. Nothing runs
+//! concurrently, so every reply, index and replication page has exactly one correct value.
 
 mod authority;
 mod primary;
@@ -39,7 +39,7 @@ fn image(store: &Store) -> Bytes {
     Encoder::new(Bytes::new(), store.clone(), 1 << 20).collect::<Vec<_>>().concat().into()
 }
 
-/// Replaces a store with its own decoded image, as a restart does.
+/// Simulates a restart by encoding the store as a snapshot and decoding it again. Checks that the store is unchanged.
 fn reload(store: &mut Store) -> CheckOutcome {
     let mut decoder = Decoder::new();
     let decoded = decoder.feed(&image(store)).and_then(|()| decoder.finish());

@@ -19,7 +19,7 @@ use crate::check::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
 use crate::require;
 
-/// The size of a large record's description. Three such records fit on a page, and the fourth fills it.
+/// The size of a large record's description. A replication page reaches its size limit with the fourth such record.
 pub(super) const LARGE_BYTES: usize = 130 << 10;
 
 pub(super) struct Primary {
@@ -205,7 +205,8 @@ impl Primary {
         authority::check(&self.store, &self.tables, &id, rng)
     }
 
-    /// Returns the reported and the precise index of a read of one token.
+    /// Returns two indexes for a read of the token `id`: the index that is reported to the client, and the index at
+    /// which the result last changed.
     fn indexes_of(&self, id: &str) -> (Index, Index) {
         let deleted = self.tombstones.get(&RecordKey::Token(id.to_owned())).copied().unwrap_or(self.floor);
         self.tables.tokens.get(id).map_or((self.changed, deleted), |token| (token.modify_index, token.modify_index))

@@ -16,9 +16,11 @@ use crate::check::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
 use crate::{require, violation};
 
-/// The maximum number of records on a page, and of expired tokens that one command removes.
+/// The maximum number of records on a replication page. It is also the maximum number of expired tokens that one
+/// command removes.
 const BATCH: usize = 1_024;
-/// The maximum number of records that a replica deletes per page of a full copy.
+/// The maximum number of stale records that a replica deletes for each page while it copies all records from the
+/// primary.
 const MAX_SWEPT: usize = 2_048;
 
 /// A record without its indexes, which differ between datacenters.
@@ -54,7 +56,8 @@ fn have_same_records(one: &Store, other: &Store) -> bool {
     records(one).into_values().map(|(record, _)| record).eq(records(other).into_values().map(|(record, _)| record))
 }
 
-/// Reads the page that a replica needs next. Also returns the result's reported and precise index.
+/// Reads the next page of changes that `replica` needs from `primary`. Returns the page, the index that is reported to
+/// the client, and the index at which the result last changed.
 fn next_page(primary: &Store, replica: &Store) -> Result<(Box<Page>, Index, Index), String> {
     let cursor = Box::new(replica.replica_cursor().cloned().unwrap_or_default());
     match primary.read(&Request::Changes { cursor, read: ReadOptions::default() }) {
@@ -75,7 +78,8 @@ fn set_token(store: &mut Store, id: String, expires: Option<Duration>) {
 
 pub(super) struct Replica {
     store: Store,
-    /// Whether the primary was rebuilt since the records last matched. The cursor may then be valid by accident.
+    /// Whether the primary was rebuilt since the replica last matched it. If so, the new primary may accept the
+    /// replica's old cursor by coincidence, although their records differ.
     pub(super) may_differ: bool,
 }
 
@@ -198,7 +202,8 @@ fn check_changes(primary: &Primary, page: &Page) -> CheckOutcome {
     same("acl/page", &("the digest and the scan", to), &actual, &(is_last, &None, &None))
 }
 
-/// Checks the limits on the number of records that one page writes or deletes, and that one command expires.
+/// Checks the batch limits: how many records one replication page writes or deletes, and how many expired tokens one
+/// command removes.
 pub(super) fn check_large_tables(rng: &mut Rng) -> CheckOutcome {
     let (mut primary, mut replica) = (new_store(), new_store());
     let (wanted, stale) = (BATCH + *rng.pick(&[1, 5]), *rng.pick(&[0, MAX_SWEPT + 1]));

@@ -1,6 +1,8 @@
-//! Generates catalog writes and transactions, and decides them by the documented ownership rules.
+//! Generates catalog writes and transactions, and uses the documented ownership rules to predict whether each one is
+//! allowed.
 //!
-//! Each request has a flaw that is detected after authorization, so that even a permitted request changes nothing.
+//! Each request contains a mistake that the server detects only after authorization, so even an allowed request changes
+//! nothing.
 
 use std::sync::Arc;
 
@@ -18,7 +20,7 @@ use crate::kernel::rng::RngExt as _;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
     Denied,
-    /// The row does not exist, or the caller may not know that it does.
+    /// The row does not exist, or it is hidden from the caller.
     Missing,
     Invalid,
 }
@@ -31,10 +33,11 @@ fn node_with_id(id: &str) -> Option<&'static str> {
     NODES.into_iter().find(|name| fixture::node(name).id.eq_ignore_ascii_case(id))
 }
 
-/// The decisions about the parts of one request.
+/// A model that decides whether each operation of one request is allowed.
 struct Decisions<'a> {
     rights: &'a Rights,
-    /// The node and ID of each service that an earlier part was allowed to write.
+    /// The services that earlier operations of this request were allowed to write, as pairs of node name and service
+    /// ID.
     written: Vec<(String, String)>,
 }
 
@@ -52,7 +55,8 @@ impl Decisions<'_> {
             && (self.rights.writes("node", node) || !service.is_empty() && self.writes_service(service))
     }
 
-    /// Returns whether the token may write the row of a node or a service. `owner` is empty for a node's row.
+    /// Returns whether the token may write the service named `owner`. If `owner` is empty, returns whether the token
+    /// may write `node`.
     fn writes_owner(&self, node: &str, owner: &str) -> bool {
         if owner.is_empty() { self.rights.writes("node", node) } else { self.writes_service(owner) }
     }
@@ -81,7 +85,8 @@ impl Decisions<'_> {
         may_own && check_owner(node, or_name(&check.id, &check.name)).is_none_or(|it| self.writes_owner(node, it))
     }
 
-    /// Decides the deletion of a service or check in a transaction. `owner` is `None` if the row does not exist.
+    /// Returns whether the token may delete a service or check in a transaction. `owner` is the name of the owning
+    /// service. It is empty for a node check, and `None` if the row does not exist.
     fn delete(&self, node: &str, owner: Option<&str>, claimed: &str) -> bool {
         self.rights.settings.version_8 && self.rights.writes("node", node)
             || owner.map_or_else(|| self.may_learn_absence(node, claimed), |owner| self.writes_owner(node, owner))
@@ -204,7 +209,7 @@ fn draw_key_op(rng: &mut Rng, rights: &Rights) -> (Op, bool) {
     }
 }
 
-/// Generates a transaction that has one operation without a key.
+/// Generates a transaction and its expected errors. One operation has an empty key, so the transaction always fails.
 pub(super) fn transaction(rng: &mut Rng, rights: &Rights) -> Probe {
     let mut decisions = Decisions { rights, written: Vec::new() };
     let (mut ops, mut faults) = (Vec::new(), Vec::new());
@@ -228,7 +233,8 @@ pub(super) fn transaction(rng: &mut Rng, rights: &Rights) -> Probe {
     (txn::Request { ops, read: ReadOptions::default() }.into(), Expected::Faults(faults))
 }
 
-/// Generates a registration that has a check with an invalid status, or that changes nothing.
+/// Generates a registration that leaves the catalog unchanged. The registration either repeats existing data or
+/// contains a check with an invalid status.
 pub(super) fn registration(rng: &mut Rng, rights: &Rights) -> Probe {
     let mut decisions = Decisions { rights, written: Vec::new() };
     let (name, keeps_node) = (*rng.pick(&["x1", "x1", "x2", "x3"]), rng.one_in(3));
@@ -258,7 +264,8 @@ pub(super) fn registration(rng: &mut Rng, rights: &Rights) -> Probe {
     (request.into(), Expected::allowed_if(is_allowed, ""))
 }
 
-/// Returns the registration of a copy of a part of `x1`, and a deregistration of one of its rows.
+/// Returns a setup request that registers a partial copy of the node `x1`, and a probe that tries to deregister that
+/// copy or a service or check on it.
 pub(super) fn deregistration(rng: &mut Rng, rights: &Rights, number: u64) -> (catalog::Request, Probe) {
     let node = format!("x1-{number}");
     let copy = Registration {

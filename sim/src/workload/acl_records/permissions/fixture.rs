@@ -1,4 +1,4 @@
-//! The objects that the tokens try to access. No request of a token changes them.
+//! The fixed set of objects that the tested tokens try to access. Requests with these tokens never change the objects.
 
 use std::sync::Arc;
 
@@ -21,7 +21,8 @@ pub(super) const KEYS: [&str; 4] = ["p/a", "p/b/1", "p/b/2", "p/c"];
 /// The prefixes of the prepared queries' names. The last query has no name.
 pub(super) const QUERIES: [&str; 3] = ["q1", "q2", ""];
 
-/// The IDs that the cluster has generated, in the order of [`NODES`] and [`QUERIES`].
+/// The IDs that the cluster assigned to the fixture's sessions and prepared queries. The sessions are in the order of
+/// [`NODES`], and the queries are in the order of [`QUERIES`].
 #[derive(Debug, Default)]
 pub(super) struct Fixture {
     pub(super) has_rows: bool,
@@ -87,12 +88,13 @@ pub(super) fn key_op(verb: Verb, key: &'static str) -> Op {
     KvOp { verb, key: key.into(), value: Bytes::new(), flags: 0, index: Index(0), session: String::new() }.into()
 }
 
-/// Returns the name of a stored service. Nodes whose names start with a fixture node's name are copies of that node.
+/// Returns the name of the fixture's service `id` on `node`. A node such as `x1-3` counts as a copy of the fixture node
+/// `x1`.
 pub(super) fn service_name(node: &str, id: &str) -> Option<&'static str> {
     SERVICES.iter().find(|it| node.starts_with(it.0) && it.1 == id).map(|it| it.2)
 }
 
-/// Returns the name of the service that owns a stored check, which is empty for a node check.
+/// Returns the name of the service that a check in the fixture belongs to, or an empty string for a node check.
 pub(super) fn check_owner(node: &str, id: &str) -> Option<&'static str> {
     let (_, _, service_id) = CHECKS.iter().find(|it| node.starts_with(it.0) && it.1 == id)?;
     Some(service_name(node, service_id).unwrap_or_default())

@@ -7,7 +7,8 @@ use lictor_core::time::Duration;
 use super::rights::Rights;
 use super::{Expected, Probe};
 
-/// Returns the registrations of a service with a check and of a node check, and reads of all three.
+/// Returns two setup requests, and probes that read back what they register. One request registers a service with a
+/// check, and the other registers a node check.
 pub(super) fn probes(rights: &Rights) -> ([api::Request; 2], Vec<Probe>) {
     let (notes, ttl) = ("notes".to_owned(), Duration::from_secs(3_600));
     let check = CheckDefinition { notes, ttl, ..CheckDefinition::default() };

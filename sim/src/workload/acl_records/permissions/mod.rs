@@ -39,7 +39,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_ROUNDS: u64 = 40;
 /// The maximum number of denials that an agent reports per minute.
 const MAX_REPORTS: usize = 64;
-/// A time that is shorter than a minute on every clock.
+/// The period in which an agent must not repeat a denial report or exceed `MAX_REPORTS`. Agents apply these limits per
+/// minute. This period is shorter, to allow for clock drift.
 const REPORT_PERIOD: Duration = Duration::from_secs(40);
 
 /// The agents' ACL settings.
@@ -87,7 +88,7 @@ enum Expected {
     Allowed,
     /// A denial. If the error names the missing rule, that rule contains this text.
     Denied(String),
-    /// A rejection of a permitted request. The error contains this text.
+    /// The request is authorized, but is rejected as invalid. The error contains this text.
     Invalid(&'static str),
     /// Exactly these rows of the fixture, in sorted order.
     Rows(Vec<String>),
@@ -107,7 +108,7 @@ type Probe = (Request, Expected);
 #[derive(Debug)]
 struct Round {
     began: Instant,
-    /// The agent that receives the round's requests about an agent.
+    /// The host that receives all of this round's agent API requests.
     host: usize,
     secret: String,
     rights: Rights,
@@ -126,7 +127,8 @@ pub(super) struct Permissions {
     round: Option<Round>,
     /// The open calls. The administrator's calls have no expected reply.
     open: BTreeMap<CallId, Option<Expected>>,
-    /// For each running agent, the time of its first report of a denial, and the tokens and rules that it has reported.
+    /// The denials that each running agent has reported: the time of the first report, and the token and missing rule
+    /// of every report.
     reported: BTreeMap<usize, (Instant, BTreeSet<(String, String)>)>,
     counts: Decided,
 }
@@ -187,7 +189,8 @@ impl Permissions {
         Round { began: world.now(), host: rng.below(world.host_count() as u64) as usize, secret, rights, setup, probes }
     }
 
-    /// Sends the current round's next request, or its probes.
+    /// Sends the current round's next setup request. Once the setup is complete, sends all requests that test the
+    /// round's token.
     fn advance(&mut self, world: &mut World) {
         let Some(round) = &mut self.round else { return };
         if let Some(request) = round.setup.pop_front() {

@@ -180,7 +180,8 @@ pub(super) fn draw(rng: &mut Rng, rights: &Rights, fixture: &Fixture) -> Probe {
     (refined::Request::new(request).with_max_stale(Duration::ZERO).into(), expected)
 }
 
-/// Returns the metadata of a read, and the rows that belong to the fixture in the notation of [`Expected::Rows`].
+/// Returns the metadata and the rows of a read response. Keeps only the fixture's rows, and formats them as in
+/// [`Expected::Rows`].
 pub(super) fn describe(response: &Response, fixture: &Fixture) -> (Option<ReadMeta>, Vec<String>) {
     let on = |node: &str, id: &str| NODES.contains(&node).then(|| format!("{node} {id}"));
     let key = |key: &kv::Key| Some(String::from_utf8_lossy(key).into_owned());

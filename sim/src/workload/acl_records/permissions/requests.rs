@@ -15,7 +15,8 @@ use super::rights::{Level, Rights};
 use super::{Expected, Probe};
 use crate::kernel::rng::RngExt as _;
 
-/// Expects a request to need `level` for one resource, and a denial to name that rule.
+/// Returns the expected reply to a request that needs `level` access to one resource. If the token lacks that access,
+/// the expected denial names the missing rule.
 fn needs(rights: &Rights, kind: &str, name: &str, level: Level) -> Expected {
     let rule = match (kind, name) {
         ("agent", _) => format!("{{ policy = {:?} }}", level.word()),

@@ -18,7 +18,7 @@ use crate::{require, violation};
 /// The ID of the service that the configuration files define.
 pub(super) const FILE_SERVICE: &str = "file";
 pub(super) const MAX_WRITES: usize = 8;
-/// The lines of the two reads of a comparison.
+/// The descriptions of the two reads that the agent sends to compare its registrations with the catalog.
 pub(super) const READS: [&str; 2] = ["read services", "read checks"];
 
 /// The node's rows in the catalog. The keys are lowercase IDs.
@@ -108,7 +108,7 @@ pub(super) fn line(verb: &str, items: &[impl AsRef<str>], token: &str) -> String
     if token.is_empty() { format!("{verb} {items}") } else { format!("{verb} {items} as {token}") }
 }
 
-/// Returns the token that the definition with this ID contains.
+/// Returns the ACL token in the definition of the service or check `id`, or an empty string if the definition has none.
 pub(super) fn own_token(id: &str) -> &'static str {
     match id {
         _ if id.ends_with("/own") => "check-token",
@@ -131,7 +131,7 @@ pub(super) struct Agent {
     pub(super) events: Vec<RegistrationEvent>,
     /// The factor by which the size of the cluster stretches the intervals.
     pub(super) scale: u32,
-    /// The earliest and the latest time of the next comparison.
+    /// The time range in which the agent must next compare its registrations with the catalog.
     pub(super) next_comparison: (Instant, Instant),
     pub(super) last_comparison: Instant,
 }
@@ -226,7 +226,8 @@ impl Agent {
         Ok(())
     }
 
-    /// Returns the items of a registration. Checks that each item is current and uses the right token.
+    /// Describes each service and check in a registration request. Fails if one of them is outdated or is sent with the
+    /// wrong token.
     fn items_of(
         &self,
         Registration { service, checks, .. }: &Registration,
@@ -312,7 +313,8 @@ impl Agent {
         Ok(())
     }
 
-    /// Checks the messages since the last call of this method. Each message is paired with whether it is a warning.
+    /// Checks the messages that the agent has logged since the last call. In `expected`, the flag is true for a
+    /// warning.
     pub(super) fn expect_log(&mut self, expected: &[(String, bool)]) -> CheckOutcome {
         let actual: Vec<_> = self.events.drain(..).map(|event| (event.to_string(), event.is_warning())).collect();
         require!(actual == expected, "sync/log", [], "the agent logs {actual:?}, expected {expected:?}");
@@ -389,7 +391,8 @@ impl Agent {
         Ok(())
     }
 
-    /// Waits for the next comparison, and answers its reads in random order.
+    /// Waits until the agent next compares its registrations with the catalog, and answers the agent's reads in random
+    /// order.
     pub(super) fn compare(&mut self) -> CheckOutcome {
         self.await_request(self.next_comparison.1)?;
         let first = self.rng.below(2) as usize;
@@ -397,7 +400,8 @@ impl Agent {
         self.accept(READS[1 - first])
     }
 
-    /// Brings the next comparison forward, so that it happens after a delay in the given range at the latest.
+    /// Expects the agent's next comparison with the catalog between `least` and `most` from now, unless it is already
+    /// expected sooner.
     pub(super) fn hasten(&mut self, least: Duration, most: Duration) {
         let (earliest, latest) = self.next_comparison;
         self.next_comparison = (earliest.min(self.now + least), latest.min(self.now + most));

@@ -15,7 +15,8 @@ use crate::check::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
 use crate::require;
 
-/// The pauses before the next query: after a reply, after an error, and after a query without a reply.
+/// The delay between a reply and the alias check's next query. `PAUSE_AFTER_ERROR` applies after an error, and
+/// `TIMEOUT` applies if no reply arrives.
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -68,7 +69,8 @@ impl Agent {
         self.accept_all()
     }
 
-    /// Serves anti-entropy until the agent sends a query about the other node, which must happen exactly at `due`.
+    /// Waits until the agent queries the aliased node, and checks that this happens exactly at `due`. Accepts all
+    /// anti-entropy requests in the meantime.
     fn await_query(&mut self, due: Instant) -> CheckOutcome {
         self.accept_all()?;
         while self.pending.is_empty() && self.now < due {
@@ -97,7 +99,8 @@ impl Agent {
         Ok(())
     }
 
-    /// Generates the checks and services of the other node, and returns them with the health of the alias's target.
+    /// Generates the checks and services of the aliased node. Also returns the health that an alias check of `target`
+    /// must report.
     fn draw_node(&mut self, target: &str) -> (Vec<Arc<Check>>, Option<NodeServices>, Health) {
         let mut checks = Vec::new();
         let mut health = (PASSING, "No checks found.".to_owned());

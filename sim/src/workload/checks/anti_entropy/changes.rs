@@ -138,7 +138,7 @@ impl Agent {
         self.accept_all()
     }
 
-    /// Returns the spelling under which a service is registered.
+    /// Returns `id` if a service is registered under exactly that ID, and `id` in uppercase otherwise.
     fn spelling(&self, id: &str) -> String {
         if self.local.service(id).is_some() { id.to_owned() } else { id.to_uppercase() }
     }
@@ -167,7 +167,8 @@ impl Agent {
         }
     }
 
-    /// Updates a check. Only a change of the output alone is deferred, and never the check's first result.
+    /// Tests when a check update is written to the catalog. The agent defers the write if only the output has changed.
+    /// The check's first result is never deferred.
     pub(super) fn deferred_output(&mut self) -> CheckOutcome {
         let (item, interval) = (["check 'load'"], self.config.local.output_interval);
         for _ in 0..2 {

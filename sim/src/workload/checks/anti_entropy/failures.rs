@@ -16,7 +16,7 @@ use crate::{require, violation};
 const RETRY: Duration = Duration::from_secs(15);
 /// The longest delay before a retry when a leader has returned.
 const STAGGER: Duration = Duration::from_secs(2);
-/// The shortest time between a comparison and an extra one that a denial triggers.
+/// The minimum time between two comparisons with the catalog, if a denied write triggers the second one.
 const RECHECK: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -139,7 +139,8 @@ impl Agent {
         }
     }
 
-    /// Rejects a write for good. Only the first rejection in a row may bring the next comparison forward.
+    /// Rejects a write with a permanent error, and checks when the agent plans to retry. In a series of rejections,
+    /// only the first may make the agent compare with the catalog sooner.
     fn refuse(&mut self, line: &str, what: &str, error: &Error, is_first: bool) -> CheckOutcome {
         self.flush()?;
         if is_first && what != "the node" && *error != TOO_LARGE {
@@ -221,7 +222,8 @@ impl Agent {
         self.accept(&first)
     }
 
-    /// Denies the write of the node. Registrations must then fall back to forms that need no permission for the node.
+    /// Denies the agent's write of its own node. The agent must then register services and checks with requests that
+    /// need no write permission for the node.
     pub(super) fn refused_node(&mut self) -> CheckOutcome {
         self.local.set_node_meta(self.now, &self.node.meta);
         self.expect_in_sync()?;

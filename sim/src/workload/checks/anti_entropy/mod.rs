@@ -141,7 +141,7 @@ fn accepted<T>(result: Result<T, Error>) -> CheckOutcome {
 }
 
 impl Agent {
-    /// Returns the description of the registration of some items, such as `service 'web'`.
+    /// Describes the request that must register `items`. Each item has a form such as `service 'web'`.
     fn registration(&self, items: &[&str]) -> String {
         line("register", items, &self.token(items[0].split('\'').nth(1).unwrap_or_default()))
     }

@@ -1,4 +1,5 @@
-//! Generates definitions and check results, each together with its meaning.
+//! Generates service definitions, check definitions and check results, each with the state that the agent should derive
+//! from it.
 
 use bytes::Bytes;
 use lictor_core::api::agent::{CheckDefinition, CheckOptions, ServiceDefinition};
@@ -19,7 +20,7 @@ pub(super) const SERVICES: [&str; 3] = ["web", "db", MIRROR];
 pub(super) const CHECKS: [&str; 9] =
     ["a", "a", "b", "b", "c", "service:web", SERF_CHECK_ID, "_node_maintenance", "_service_maintenance:db"];
 
-/// Timeouts in nanoseconds, each with Go's notation.
+/// Timeouts in nanoseconds, each paired with the same duration as Go formats it.
 const TIMEOUTS: [(u64, &str); 9] = [
     (999, "999ns"),
     (1_050, "1.05µs"),
@@ -197,7 +198,7 @@ pub(super) fn text(rng: &mut Rng) -> String {
     "o".repeat(*rng.pick(&[0, 2, 14, 15, 16])) + *rng.pick(&["", "k", "éé"])
 }
 
-/// Returns the output that is kept of a TTL update or an error message.
+/// Truncates the text of a TTL update or an error to `limit` bytes, and notes the truncation as the agent does.
 pub(super) fn shortened(text: &str, limit: usize) -> String {
     let kept = &text[..text.floor_char_boundary(limit)];
     if kept == text { text.to_owned() } else { format!("{kept} ... (captured {} of {} bytes)", kept.len(), text.len()) }

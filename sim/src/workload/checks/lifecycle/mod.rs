@@ -181,8 +181,8 @@ impl Test<'_> {
         "wait"
     }
 
-    /// Restarts the agent, sometimes with other settings or a damaged file. The start is often exactly at the expiry of
-    /// a saved update, or just before the expiry.
+    /// Restarts the agent, sometimes with different settings or a damaged state file. The restart is often timed at or
+    /// just before the moment when a persisted TTL update expires.
     fn restart(&mut self) {
         if self.rng.one_in(3) {
             self.edit_files();

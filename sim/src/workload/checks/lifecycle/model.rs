@@ -28,7 +28,8 @@ pub(super) struct Registered {
     origin: Origin,
     pub(super) health: Health,
     critical_since: Option<Instant>,
-    /// Whether the agent has determined a status, and has therefore logged a critical one.
+    /// Whether the agent has set the check's status at least once. Until then, the agent logs a critical result even if
+    /// the check was already critical.
     is_announced: bool,
     /// The earliest and the latest time of the next run. Both are the expiry time for a TTL check.
     pub(super) due: Option<(Instant, Instant)>,
@@ -68,7 +69,7 @@ pub(super) struct Model {
     pub(super) files: BTreeMap<String, File>,
     /// The time of the next search for services that have been critical for too long.
     reap_at: Option<Instant>,
-    /// The expected log messages of the current step, each with whether it is a warning.
+    /// The log messages that the current step must produce. The flag is true for a warning.
     pub(super) messages: Vec<(String, bool)>,
     /// The runs that the agent must cancel in the current step.
     pub(super) cancelled: BTreeSet<CheckRunId>,
@@ -165,7 +166,8 @@ impl Model {
         }
     }
 
-    /// Adds or replaces a check. The old status is kept if it is a result, or if `keeps_status` is true.
+    /// Adds or replaces a check. A replaced check keeps its status if that status came from a check result, or if
+    /// `keeps_status` is true.
     fn put(&mut self, check: &Check, origin: Origin, keeps_status: bool) {
         let (id, now) = (&check.definition.id, self.now);
         if check.has_several_kinds {

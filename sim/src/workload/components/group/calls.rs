@@ -52,7 +52,7 @@ pub(super) enum Outcome {
     Ready(Option<UnstableEntries>, Vec<Event>, Vec<(PeerId, Message)>),
 }
 
-/// The offsets of a server's clock and write numbers from those of the model.
+/// The amounts by which a server's clock and write sequence numbers are ahead of the model's.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Shift {
     pub(super) time: Duration,
@@ -60,7 +60,8 @@ pub(super) struct Shift {
 }
 
 impl Call {
-    /// Makes the call. `uses_aliases` selects the former names of the methods that have one.
+    /// Calls the corresponding method of `raft`. If `uses_aliases` is true, calls the method's deprecated alias where
+    /// one exists.
     #[expect(deprecated, reason = "the former names must behave like the current ones")]
     pub(super) fn make(&self, raft: &mut Raft, now: Instant, shift: Shift, uses_aliases: bool) -> Outcome {
         let (now, shifted) = (now + shift.time, |seq: WriteSeq| WriteSeq(seq.0 + shift.writes));

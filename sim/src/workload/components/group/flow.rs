@@ -39,13 +39,15 @@ pub(super) struct Flow {
     pub(super) is_fit: bool,
     pub(super) round: Round,
     pub(super) commit_told: Index,
-    /// The sizes of the chunks of the latest snapshot, while the follower is catching up.
+    /// The total size of the chunks sent so far in the latest snapshot transfer. Reset to 0 once the follower has
+    /// caught up.
     pub(super) snapshot_bytes: usize,
     chunks_counted: u32,
     has_installed: bool,
     /// The start of the retry timeout.
     waits_since: Instant,
-    /// The first heartbeat round after the oldest unacknowledged message.
+    /// The first heartbeat round that was sent after the oldest unacknowledged message. If the follower answers this
+    /// round first, that message counts as lost.
     pub(super) trailing: Option<Round>,
 }
 
@@ -93,7 +95,8 @@ impl Flow {
         }
     }
 
-    /// Returns whether a message is unacknowledged, and no later heartbeat has been answered.
+    /// Returns whether an unacknowledged message may still be in flight. The message counts as lost once the follower
+    /// answers a later heartbeat.
     fn is_in_transit(&self) -> bool {
         let is_waiting = match &self.mode {
             Mode::Probe(is_sent) => *is_sent,
@@ -184,7 +187,8 @@ impl Flow {
         }
     }
 
-    /// Rewinds if messages are known to be lost and the timeout has passed. Snapshots get twice the timeout.
+    /// Prepares to resend lost messages once `timeout` has passed, or twice `timeout` for snapshot chunks. Does nothing
+    /// while the messages may still be in flight.
     pub(super) fn retry(&mut self, now: Instant, timeout: Duration) {
         if self.is_in_transit() {
             return;

@@ -3,7 +3,7 @@
 use lictor_core::id::{Index, PeerId, Term, WriteSeq};
 use lictor_core::raft::{Configuration, Entry, HardState, Payload, Position, SnapshotMeta};
 
-/// Returns the size that an entry counts for in all byte limits.
+/// Returns the size of an entry for the purpose of all byte limits.
 pub(super) fn size(entry: &Entry) -> usize {
     32 + match &entry.payload {
         Payload::Noop => 0,

@@ -1,4 +1,4 @@
-//! Compacts a log that is too long for one call.
+//! Tests the compaction of a log that has more entries than raft removes in one call.
 
 use bytes::Bytes;
 use lictor_core::id::WriteSeq;

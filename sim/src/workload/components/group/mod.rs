@@ -80,7 +80,8 @@ struct Group<'a> {
     committed: BTreeMap<Index, Entry>,
 }
 
-/// Runs one group from its bootstrap to the recovery of a sole survivor.
+/// Runs one raft group. The run starts with the bootstrap, and ends by recovering the group from a single surviving
+/// server.
 pub(super) fn run(rng: &mut Rng, counts: &mut Counted) -> CheckOutcome {
     let options = Options {
         election_timeout: TICK * 10,

@@ -17,7 +17,8 @@ use super::calls::{Call, Outcome, View};
 use super::log::{Log, Write, Writes, voters};
 use leader::Leader;
 
-/// The highest term that a server with an ordinary term adopts.
+/// The highest term that a server accepts in a message, as long as its own term is in the normal range. Messages with a
+/// higher term are ignored.
 pub(super) const HIGHEST_TERM: Term = Term((1 << 62) + (1 << 20));
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +53,8 @@ pub(super) struct Model {
     blocked_until: Instant,
     last_contact: Instant,
     outbox: Vec<(PeerId, Message)>,
-    /// The messages that wait for a write. The write is unknown until the batch ends.
+    /// The messages that are held back until a log write is durable. The write's sequence number is `None` until the
+    /// current batch ends.
     held: Vec<(Option<WriteSeq>, PeerId, Message)>,
     pieces: Vec<(PeerId, Piece)>,
     events: Vec<Event>,
@@ -117,7 +119,8 @@ impl Model {
         self.term == Term(0) && self.forced.is_none()
     }
 
-    /// Returns whether this server is a voter, or was one before a removal that is not committed.
+    /// Returns whether this server may become leader. It must be a voter, or a former voter whose removal is not yet
+    /// committed.
     fn may_lead(&self) -> bool {
         let committed = self.log.members_at(self.log.commit).0;
         let mut open = self.log.memberships().take_while(|(at, _)| *at >= committed);

@@ -13,7 +13,8 @@ use super::calls::{Call, Outcome, Shift, View};
 use super::model::Model;
 use crate::require;
 
-/// The offsets of a twin.
+/// The offsets for the clock and write sequence numbers of the twin, a second raft state machine that receives the same
+/// calls.
 const TWIN: Shift = Shift { time: Duration::from_millis(7_777), writes: 1_000 };
 
 /// The durable state of a server.
@@ -55,9 +56,11 @@ pub(super) struct Start {
 pub(super) struct Server {
     pub(super) id: PeerId,
     pub(super) raft: Raft,
-    /// A second state machine that gets the same calls, but has another clock and other write numbers.
+    /// A second state machine that receives the same calls, but with a shifted clock and shifted write sequence
+    /// numbers.
     twin: Option<Raft>,
-    /// The twin's last relative encoding, and the state that the encoding must determine.
+    /// The twin's last result of `encode_relative`, with the status and timers at that time. If the status or a timer
+    /// changes, the encoding must change too.
     encoded: Option<(Vec<u8>, Status, Vec<Duration>)>,
     pub(super) model: Model,
     pub(super) disk: Disk,

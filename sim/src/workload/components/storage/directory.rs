@@ -20,7 +20,8 @@ use crate::{require, violation};
 /// The server that owns the directory.
 pub(super) const OWNER: PeerId = PeerId::numbered(1);
 
-/// A state file that reads as one byte more than the limit of 64 MiB, whatever the directory holds for it.
+/// The name of a simulated oversized state file. Reading it returns one byte more than the limit of 64 MiB, regardless
+/// of its stored content.
 pub(super) const OVERSIZED: &str = "agent/oversized";
 
 static MEBIBYTE: [u8; 1 << 20] = [0; 1 << 20];

@@ -9,7 +9,7 @@ pub(super) const HEADER: usize = 32;
 /// The format version of a segment that needs only the base protocol.
 pub(super) const BASE_VERSION: u32 = 2;
 
-/// The hard state, the base and the end that a frame records.
+/// The optional metadata at the start of a frame: the hard state, the log's base position and the log's end position.
 pub(super) type Preface = (Option<HardState>, Option<Position>, Option<Position>);
 
 pub(super) fn name(segment: u64) -> String {

@@ -33,7 +33,7 @@ pub(super) struct Change {
     /// Whether the log contained the position of the installed snapshot.
     pub(super) has_base: bool,
     pub(super) entries: Vec<Entry>,
-    /// The preface that the write has if it starts a segment.
+    /// The complete metadata that precedes the entries if this write is the first in a segment.
     pub(super) full: Preface,
 }
 
@@ -138,7 +138,7 @@ impl History {
         entry
     }
 
-    /// Checks that recovery has found this log, from `snapshot` on.
+    /// Checks that the recovered `log` has this history's hard state, and exactly its entries after `snapshot`.
     pub(super) fn check(&self, log: &wal::Recovered, snapshot: Position, needs_base: bool) -> CheckOutcome {
         let entries = &self.entries[self.entries.partition_point(|entry| entry.index <= snapshot.index)..];
         let found = (log.hard_state, log.base, log.last(), log.needs_base, log.entries.len());

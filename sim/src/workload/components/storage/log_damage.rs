@@ -1,4 +1,5 @@
-//! Damages a log in known ways. Recovery must repair what a crash can leave behind, and report everything else exactly.
+//! Damages a log in known ways. Recovery must repair any damage that a crash could have caused, and must report all
+//! other damage with the exact error.
 
 use bytes::Bytes;
 use lictor_core::file::FileOp;
@@ -17,7 +18,7 @@ use crate::require;
 
 const SECTOR: usize = 512;
 
-/// Returns a part of the advice that the operator must get for a problem.
+/// Returns a substring that the error message for `problem` must contain as advice to the operator.
 fn advice(problem: &Problem) -> &'static str {
     match problem {
         Problem::Version(_) => "Start the version of Lictor that wrote the log",
@@ -75,7 +76,8 @@ pub(super) fn damage_bytes(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     expect(&mut case, segment, at, problem)
 }
 
-/// Damages the frame that carries the state of the removed segments.
+/// Damages the first frame of the oldest remaining segment. That frame carries over the raft state from the deleted
+/// segments.
 fn damage_first_write(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     let Frame { segment, seq, stable, .. } = case.frames[0];
     if rng.one_in(2) {
@@ -129,7 +131,7 @@ pub(super) fn append_inconsistent(rng: &mut Rng, mut case: Case) -> CheckOutcome
     expect(&mut case, frame.segment, if choice == 0 { frame.end } else { frame.offset }, problem)
 }
 
-/// Erases a write that later data proves to have been durable.
+/// Erases a write, but keeps the later data that shows that the write was durable. Recovery must report the loss.
 pub(super) fn lose_write(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     case.add_snapshot(rng, true);
     let (lost, last) = (rng.pick(&case.frames).clone(), case.last());
@@ -168,7 +170,8 @@ fn misname(rng: &mut Rng, case: &Case) -> CheckOutcome {
     Ok(())
 }
 
-/// Returns the repairs that rewrite the frames which no later frame proves to be durable.
+/// Returns the expected repairs at the end of the log. Recovery must rewrite each frame unless a later frame confirms
+/// that it was durable.
 fn rewrites(case: &Case) -> Vec<FileOp> {
     let segments = case.frames.chunk_by(|one, other| one.segment == other.segment);
     let rewrite = |frames: &[Frame]| {
@@ -181,7 +184,7 @@ fn rewrites(case: &Case) -> Vec<FileOp> {
     segments.filter_map(rewrite).collect()
 }
 
-/// Appends a group of writes whose first write a crash has left incomplete.
+/// Simulates a crash during a group of log writes. The first write of the group is left incomplete.
 pub(super) fn crash(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     case.add_snapshot(rng, true);
     let (last, rewrites, rolls) = (case.last(), rewrites(&case), rng.one_in(3));
@@ -225,7 +228,8 @@ pub(super) fn crash(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     Ok(())
 }
 
-/// Removes all segments, which leaves a snapshot without the server's vote.
+/// Deletes all log segments and keeps only a snapshot. Recovery must fail, because the snapshot does not contain the
+/// server's vote.
 pub(super) fn remove_log(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     case.add_snapshot(rng, false);
     case.directory.files.retain(|name, _| !name.starts_with("raft/wal-"));

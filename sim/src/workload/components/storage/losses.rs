@@ -1,4 +1,5 @@
-//! Compares logs with their log marks, and follows a lost log through being set aside and restored.
+//! Tests how recovery uses the log mark, which records the last durable write, to detect lost writes. Also tests
+//! setting the incomplete log aside and restoring it.
 
 use lictor_core::file::FileOp;
 use lictor_core::id::WriteSeq;
@@ -26,7 +27,7 @@ pub(super) fn list_owner(directory: &mut Directory) {
     directory.put(PEERS, serde_json::json!([{ "id": OWNER.0, "address": "10.0.0.1:8300" }]).to_string());
 }
 
-/// Adds a log mark that the log satisfies, exceeds or falls short of, or a mark that is unreadable.
+/// Tests recovery with a log mark that points before, at or past the end of the log, or that is unreadable.
 pub(super) fn compare_with_mark(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     let (earlier, found) = (case.extent(rng.pick(&case.frames)), case.extent(&case.last()));
     case.add_snapshot(rng, true);
@@ -84,7 +85,8 @@ pub(super) fn lose_segments(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     continue_alone(case, &blank)
 }
 
-/// Sets the log aside, possibly in two attempts, and possibly over an earlier log that was set aside.
+/// Checks that recovery sets the log aside by renaming its files to `raft/lost-*`. The first attempt is interrupted,
+/// and such files may already exist from an earlier loss.
 fn set_aside(rng: &mut Rng, case: &mut Case) -> CheckOutcome {
     let (directory, last) = (&mut case.directory, case.history.last());
     let mut expected = Directory::default();
@@ -129,7 +131,8 @@ fn set_aside(rng: &mut Rng, case: &mut Case) -> CheckOutcome {
     Ok(())
 }
 
-/// Tells the server to continue with the remainder of its log. Recovery must remove the `blank` segments.
+/// Writes a `peers.json` that lists only this server, and checks that the server recovers with its surviving log
+/// entries. Recovery must delete the `blank` segments.
 fn continue_alone(mut case: Case, blank: &[u64]) -> CheckOutcome {
     list_owner(&mut case.directory);
     let hard_state = &mut case.history.hard_state;

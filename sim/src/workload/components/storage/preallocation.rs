@@ -8,7 +8,8 @@ use lictor_core::wal::Options;
 pub(super) struct Policy {
     options: Options,
     quantum: u64,
-    /// The reduced quantum, from a refusal until the full quantum is granted.
+    /// The smaller reservation step that replaces `quantum` after the disk refuses a reservation. Cleared once the disk
+    /// grants a full-size reservation again.
     pub(super) reduced: Option<u64>,
     pub(super) is_full: bool,
     pub(super) retry_at: Option<Instant>,
@@ -26,7 +27,8 @@ impl Policy {
         self.quantum = quantum.min(max_quantum).min(segment_bytes / 4).max(min_quantum);
     }
 
-    /// Returns how many unused bytes should be reserved, if a request is due. `ahead` bytes are reserved already.
+    /// Returns how many bytes should be reserved beyond the end of the log, or `None` if no reservation is due. `ahead`
+    /// is the amount that is already reserved.
     pub(super) fn wanted(&mut self, now: Instant, ahead: u64) -> Option<u64> {
         if self.retry_at.take_if(|at| *at <= now).is_some() {
             self.reduced = Some(self.quantum);

@@ -97,7 +97,7 @@ fn draw_snapshots(rng: &mut Rng, case: &mut Case, received: Option<Position>) ->
     positions.into_iter().rev().map(write).collect()
 }
 
-/// Combines a log that has lost leading segments with random snapshots.
+/// Tests which snapshot recovery chooses, given random snapshots and a log whose oldest segments have been removed.
 fn choose_snapshot(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     let up_to = *rng.pick(&[Index(0), case.history.commit().index, Index(u64::MAX)]);
     case.remove_leading(rng, up_to);

@@ -61,7 +61,8 @@ struct Segment {
 struct Reservation {
     segment: u64,
     size: u64,
-    /// Whether the end of the segment did not reduce the request.
+    /// Whether the request counts as full-sized. This is false if the request was capped at the end of the current
+    /// segment.
     is_whole: bool,
 }
 
@@ -74,7 +75,7 @@ struct Trial<'a> {
     directory: Directory,
     history: History,
     snapshot: Option<Position>,
-    /// Whether a snapshot has replaced the log, and no write records that yet.
+    /// Whether the next write must record that a snapshot has replaced the log.
     owes_base: bool,
     old: Vec<Segment>,
     current: Segment,
@@ -82,12 +83,12 @@ struct Trial<'a> {
     protocol: Protocol,
     seq: u64,
     stable: u64,
-    /// The extent after each write.
+    /// How far the log extended on disk after each write, keyed by the write's sequence number.
     extents: BTreeMap<u64, Extent>,
     reported: Option<Extent>,
     policy: Policy,
     pending: Option<Reservation>,
-    /// The size up to which the disk lets a reservation exceed the used space.
+    /// The simulated free disk space. The disk grants a reservation only if its unused part fits into this many bytes.
     room: u64,
 }
 
@@ -246,7 +247,8 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Answers the pending reservation, or sends an answer to another request, which the writer must ignore.
+    /// Grants or refuses the pending disk reservation. Occasionally sends an answer with the wrong segment or size
+    /// instead, which the writer must ignore.
     fn answer(&mut self) {
         let Some(request @ Reservation { segment, size, is_whole }) = self.pending.take() else { return };
         if self.rng.one_in(8) {

@@ -1,4 +1,5 @@
-//! Logs in under random binding rules, and checks every field of the token and the end of its life.
+//! Logs in under random binding rules. Checks every field of the resulting token, and checks when the token stops being
+//! valid.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +24,7 @@ const LIFE: &str = "login/token-follows-method";
 /// The names of the roles and policies that exist.
 const EXISTING: [&str; 3] = ["web", "db-1", "Ops-web"];
 
-/// The name patterns. `$` stands for the variable that holds the task.
+/// The patterns for a binding rule's bind name. `$` is replaced with the variable `${value.task}`.
 const PATTERNS: [&str; 6] = ["$", "$", "web", "x$", "$-$", "Ops-$"];
 
 const SELECTORS: [&str; 5] = ["", "", "\"task\" in value", "value.task != \"Web\"", "\"admins\" in list.groups"];
@@ -35,7 +36,7 @@ const TEMPLATES: [(&str, &[&str], &[&str]); 3] = [
     ("builtin/nomad-server", &["agent", "node"], &["acl", "service"]),
 ];
 
-/// The meaning of a binding rule.
+/// The model of a binding rule.
 #[derive(Debug)]
 struct Binding {
     /// An index into [`SELECTORS`].
@@ -103,7 +104,8 @@ fn permissions(token: &Token) -> Vec<String> {
     lines
 }
 
-/// Logs in with random claims, and returns the token if the login must succeed.
+/// Logs in with random claims, and checks the reply against the binding rules. Returns the new token, or `None` if the
+/// login was correctly rejected.
 fn attempt(rng: &mut Rng, rig: &mut Rig, method: &AuthMethod, bindings: &[Binding]) -> Result<Option<Token>, String> {
     let (long, is_admin) = ("a".repeat(256), rng.one_in(2));
     let task = (!rng.one_in(8)).then(|| *rng.pick(&["Web", "Web", "Web", "db-1", "db-1", "a_b", "_a", "a b", &long]));
@@ -141,7 +143,8 @@ fn check_listed(rig: &mut Rig, method: &str, expected: &[Token]) -> CheckOutcome
     same(LIFE, format_args!("the tokens of {method}"), &accessors(&found), &accessors(expected))
 }
 
-/// Sends a login in the same batch as a change that invalidates the login before it is applied.
+/// Checks that a login fails if its auth method or role is deleted just before the login is applied. The deletion and
+/// the login are sent in one batch.
 fn check_races(rig: &mut Rig, role: Uuid) -> CheckOutcome {
     let set = AuthChange::SetMethod(method("race", &static_keys()));
     let delete = as_root(AuthChange::DeleteMethod("race".to_owned()));

@@ -16,7 +16,7 @@ use crate::violation;
 
 const RULE: &str = "login/claims";
 
-/// Writes a leeway setting to `config`, and returns its meaning in seconds.
+/// Writes a random leeway setting to `config`, and returns the effective leeway in seconds.
 fn draw_leeway(rng: &mut Rng, config: &mut Value, key: &str, default: i64) -> i64 {
     let seconds = rng.between(1, 400) as i64;
     let (written, meaning) = match rng.below(6) {
@@ -30,7 +30,8 @@ fn draw_leeway(rng: &mut Rng, config: &mut Value, key: &str, default: i64) -> i6
     meaning
 }
 
-/// Writes time claims for which `now` is at an edge of the validity period or inside it. Returns the expected error.
+/// Sets the `iat`, `nbf` and `exp` claims so that `now` is inside the JWT's validity period or just outside it. Returns
+/// the expected error, if any.
 fn draw_times(rng: &mut Rng, claims: &mut Value, now: i64, [lifetime, lead, skew]: [i64; 3]) -> Option<Error> {
     let [issued, not_before, expires] =
         [0, *rng.pick(&[-20, 20]), rng.between(30, 900) as i64].map(|time| (!rng.one_in(2)).then_some(time));
@@ -62,7 +63,8 @@ fn draw_times(rng: &mut Rng, claims: &mut Value, now: i64, [lifetime, lead, skew
     }
 }
 
-/// Writes the `aud` claim, and returns the expected error. A method that is `is_bound` accepts `a` and `b`.
+/// Sets a random `aud` claim, and returns the expected error, if any. If `is_bound` is true, the auth method accepts
+/// the audiences `a` and `b`.
 fn draw_audience(rng: &mut Rng, claims: &mut Value, is_bound: bool) -> Option<Error> {
     let options = [json!(null), json!([]), json!("b"), json!(["c", "a"]), json!("c"), json!(["a", 1])];
     let choice = rng.below(options.len() as u64) as usize;
@@ -102,7 +104,7 @@ fn check_requirements(rng: &mut Rng, rig: &mut Rig) -> CheckOutcome {
     Ok(())
 }
 
-/// Maps claims of every JSON type as values and as lists.
+/// Checks claim mappings for every JSON type. Each claim is mapped once to a single value and once to a list.
 fn check_mappings(rng: &mut Rng) -> CheckOutcome {
     let number = rng.u64();
     let text = number.to_string();

@@ -119,7 +119,8 @@ impl Story {
         self.fetched(what, &url)
     }
 
-    /// Waits until one nanosecond before `delay` has passed since the last attempt started. Nothing may happen.
+    /// Advances the clock to one nanosecond before a deadline, which is `delay` after the start of the last fetch
+    /// attempt. Checks that the server produces no reply, fetch or warning meanwhile.
     fn approach(&mut self, delay: Duration) -> CheckOutcome {
         let wait = (self.started + delay).since(self.rig.now).saturating_sub(NANOSECOND);
         if wait > TIMEOUT {
@@ -130,7 +131,8 @@ impl Story {
         self.quiet("before a deadline")
     }
 
-    /// Waits until `delay` has passed since the last attempt started. Nothing may happen earlier.
+    /// Advances the clock to a deadline, which is `delay` after the start of the last fetch attempt. Checks that the
+    /// server produces no reply, fetch or warning before the deadline.
     fn reach(&mut self, delay: Duration) -> CheckOutcome {
         self.approach(delay)?;
         self.rig.wait(NANOSECOND)
@@ -158,7 +160,8 @@ impl Story {
         self.respond(Ok(key_set(key, id)))
     }
 
-    /// Makes the attempt fail, and returns the end of the expected reason. Only a first failure may be logged.
+    /// Makes the current attempt to fetch keys fail, and returns a suffix of the expected error message. The server may
+    /// log only the first of several consecutive failures.
     fn fail(&mut self, may_hang: bool, is_first: bool) -> Result<String, String> {
         if self.rng.one_in(2) {
             self.discover()?;
@@ -214,7 +217,8 @@ impl Story {
         Ok(())
     }
 
-    /// Checks the claims whose rules depend on discovery.
+    /// Checks logins with an unexpected `iss` or `aud` claim. The result depends on whether the auth method uses OIDC
+    /// discovery.
     fn check_claims(&mut self) -> CheckOutcome {
         let (issuer, audience) = (Verdict::Invalid("has the issuer"), Verdict::Invalid("has no BoundAudiences"));
         let verdicts = if self.is_discovery { [issuer, UNBOUND] } else { [UNBOUND, audience] };
@@ -226,7 +230,8 @@ impl Story {
         Ok(())
     }
 
-    /// Rotates the keys. Ends with the key 2 under the ID `b`.
+    /// Checks logins while the provider rotates its signing key. Afterwards, the current key is key number 2, with the
+    /// key ID `b`.
     fn rotate(&mut self) -> CheckOutcome {
         self.approach(PAUSE)?;
         let id = self.log_in(9, "a")?;
@@ -249,7 +254,8 @@ impl Story {
         self.answered(id, "a replaced key with the same ID", UNBOUND)
     }
 
-    /// Lets the keys grow old, first while the issuer withdraws a key and then while the issuer is down.
+    /// Checks logins after the cached keys reach their maximum age. In the first round, the issuer has withdrawn a key.
+    /// In the second round, the issuer is down.
     fn age(&mut self) -> CheckOutcome {
         self.approach(MAX_AGE)?;
         let id = self.log_in(2, "b")?;
@@ -277,7 +283,8 @@ impl Story {
         self.answered(id, "a new key during an outage", Verdict::Invalid(&problem))
     }
 
-    /// Sends more logins than may wait for keys. The limit applies neither to methods nor to logins that have ended.
+    /// Checks the limit on the number of logins that wait for a key fetch. Auth method writes are exempt from the
+    /// limit, and finished logins no longer count towards it.
     fn crowd(&mut self) -> CheckOutcome {
         self.rig.wait(PAUSE)?;
         let call = self.login(4, "d", None);
@@ -297,8 +304,8 @@ impl Story {
         self.answered(id, "a login after the crowd", UNBOUND)
     }
 
-    /// Fills the cache with 255 URLs that fail. One more URL displaces the oldest of them, whose next failure is
-    /// therefore logged again. The URL that has keys must stay.
+    /// Checks eviction from the key cache. The test fills the cache with 255 failing URLs, and then adds one more. The
+    /// oldest failing URL must be evicted, so its next failure is logged again. The working URL must stay cached.
     fn displace(&mut self) -> CheckOutcome {
         let again = [(0, 0), (255, 1), (2, 0), (1, 1)];
         for (number, warnings) in (0..255).map(|number| (number, 1)).chain(again) {

@@ -1,7 +1,7 @@
 //! Encodes keys as PEM and as key sets, and checks which keys are accepted and which JWTs the keys verify.
 //!
-//! `signed.json` holds an RSA modulus, two ECDSA points, and one JWT with the key ID `a` per algorithm of those keys.
-//! Signing with those keys is slow or needs randomness.
+//! RSA and ECDSA signing is slow or needs randomness, so `signed.json` holds precomputed data: an RSA modulus, two
+//! ECDSA points, and one JWT for each matching algorithm. Each of these JWTs has the key ID `a`.
 
 use std::collections::BTreeMap;
 

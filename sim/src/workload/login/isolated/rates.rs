@@ -1,4 +1,4 @@
-//! Checks the limit on signature checks against a token bucket, and the limits on the size of a login.
+//! Compares the rate limit on signature checks with a token bucket model. Also checks the size limits of a login.
 
 use lictor_core::api::Error;
 use lictor_core::api::acl::{AuthChange, Login};
@@ -16,10 +16,11 @@ use crate::kernel::rng::RngExt as _;
 
 const RULE: &str = "login/limits";
 
-/// The time in which the bucket regains one of its 256 checks per second.
+/// The time that the token bucket takes to refill by one signature check, at a rate of 256 checks per second.
 const CHECK: Duration = Duration::from_nanos(1_000_000_000 / 256);
 
-/// How long a wrong signature limits its method to half of the burst.
+/// The duration of the penalty for a wrong signature. During the penalty, the affected auth method may use only half of
+/// the rate limit's burst.
 const PENALTY: Duration = Duration::from_secs(2);
 
 fn check_rate(rng: &mut Rng, rig: &mut Rig, jwt: &str) -> CheckOutcome {
@@ -63,7 +64,8 @@ fn check_rate(rng: &mut Rng, rig: &mut Rig, jwt: &str) -> CheckOutcome {
     Ok(())
 }
 
-/// Sends logins for a missing method, so that only the check before forwarding can reject their size.
+/// Checks the size limits of a login. The logins name an auth method that does not exist, so a size error can only come
+/// from the validation before forwarding.
 fn check_sizes(rig: &mut Rig, jwt: &str) -> CheckOutcome {
     let missing = Verdict::Denied("auth method \"missing\" not found");
     for (jwt_bytes, meta_bytes, verdict) in [

@@ -24,7 +24,8 @@ fn config() -> Value {
     config
 }
 
-/// Returns methods at the edges of validity, each with a part of its error message if it is invalid.
+/// Returns auth methods that are barely valid or barely invalid. Each invalid method comes with a substring of the
+/// expected error.
 fn edge_methods() -> Vec<(AuthMethod, Option<&'static str>)> {
     let with_field = |edit: fn(&mut AuthMethod)| {
         let mut method = method("edge", &config());
@@ -69,7 +70,8 @@ fn edge_methods() -> Vec<(AuthMethod, Option<&'static str>)> {
     ]
 }
 
-/// Returns rules at the edges of validity, each with a part of its error message if it is invalid.
+/// Returns binding rules that are barely valid or barely invalid. Each invalid rule comes with a substring of the
+/// expected error.
 fn edge_rules() -> Vec<(BindingRule, Option<&'static str>)> {
     let long = "x".repeat(257);
     let template = "templated-policy";
@@ -222,7 +224,8 @@ fn check_changes(rng: &mut Rng, rig: &mut Rig) -> CheckOutcome {
     Ok(())
 }
 
-/// Loads tables from outside, as an import does. The store must accept them if and only if they are consistent.
+/// Loads auth methods and binding rules into a store, as an import does. The store must accept the records if and only
+/// if they are consistent.
 fn check_import(rng: &mut Rng) -> CheckOutcome {
     let mut methods = NAMES.map(|name| method(name, &Value::Null));
     let mut rules = NAMES.map(|name| rule(name, "service", "web"));
@@ -251,7 +254,8 @@ fn check_import(rng: &mut Rng) -> CheckOutcome {
     same(RULE, format_args!("imported tables with flaw {flaw}"), &found, &expected)
 }
 
-/// Fills both tables. Updates must still succeed afterwards.
+/// Creates the maximum number of auth methods and binding rules. Checks that additional records are rejected, and that
+/// existing records can still be updated.
 fn check_capacity(rig: &mut Rig) -> CheckOutcome {
     let config = static_keys();
     for n in (0..=128).chain([0]) {

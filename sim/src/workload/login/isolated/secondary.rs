@@ -1,4 +1,5 @@
-//! Checks where tokens are stored, and that requests from every agent and for every datacenter find them.
+//! Checks which datacenter stores each token. Also checks that requests find the token, for every combination of
+//! receiving agent and target datacenter.
 //!
 //! There are three datacenters with one server each. `dc1` is the primary datacenter. `dc2` replicates tokens and also
 //! has a client agent. `dc3` does not replicate tokens.
@@ -97,13 +98,13 @@ fn without_datacenter_names(pieces: &[Bytes]) -> Option<Vec<Bytes>> {
 }
 
 impl Story {
-    /// Sends a call for a datacenter to a random agent.
+    /// Sends a call to `datacenter` through a random agent.
     fn ask(&mut self, datacenter: usize, call: Call) -> Result<Reply, String> {
         self.rig.entry = self.rng.below(4) as usize;
         self.ask_entry(datacenter, call)
     }
 
-    /// Sends a call for a datacenter to the current agent.
+    /// Sends a call to `datacenter` through the currently selected agent, `rig.entry`.
     fn ask_entry(&mut self, datacenter: usize, mut call: Call) -> Result<Reply, String> {
         let name = DATACENTERS[datacenter];
         call.datacenter = (DATACENTERS[self.rig.entry] != name || self.rng.one_in(3)).then(|| name.to_owned());
@@ -178,7 +179,8 @@ impl Story {
         }
     }
 
-    /// Checks that a datacenter lists the tokens of `dc2` only if the datacenter is `dc2`.
+    /// Lists the tokens of `datacenter`. The local tokens of `dc2` must appear in the listing of `dc2`, and in no other
+    /// listing.
     fn list(&mut self, datacenter: usize) -> CheckOutcome {
         let listed = tokens(self.ask(datacenter, as_root(query(Query::Tokens { policy: None, role: None })))?)?;
         let found: BTreeSet<Uuid> = listed.iter().filter(|it| it.is_stored_locally()).map(Token::accessor).collect();

@@ -1,5 +1,6 @@
-//! Tests the collecting end of the direct stream. Mock agents send chunks to one inbox, while a client fetches them.
-//! Each step waits until the agent has handled the previous one, so a model predicts every acknowledgement and reply.
+//! Tests an inbox, the buffer in which an agent collects command output directly from other agents. Mock agents send
+//! chunks to the inbox, while a client fetches them. Each step waits until the agent has handled the previous step, so
+//! a model can predict every acknowledgement and reply.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,7 @@ use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, World};
 use crate::require;
 
-/// The limits of a node's window, and of one response.
+/// The minimum size of a sending node's flow control window, in bytes.
 const MIN_WINDOW: usize = 4 << 10;
 const MAX_WINDOW: usize = 512 << 10;
 const MAX_RESPONSE_BYTES: usize = 512 << 10;
@@ -55,10 +56,10 @@ impl Node {
 #[derive(Debug)]
 enum Expected {
     Opened,
-    /// The inbox opens, unless the agent has too many.
+    /// The inbox opens, unless the agent already has the maximum number of inboxes.
     OpenedOrBusy,
     Exactly(Reply),
-    /// The call blocks, and has reported this progress.
+    /// The call blocks. The field holds the client's progress for each node, as reported in the call.
     Blocked(BTreeMap<String, Progress>),
 }
 
@@ -68,7 +69,7 @@ pub(super) struct Drill {
     pub(super) host: usize,
     session: SessionId,
     capacity: usize,
-    /// The number of nodes that send, and the number of steps that are left.
+    /// The number of nodes that send chunks to the inbox.
     senders: u64,
     steps: u64,
     /// The ID of the inbox, once it has been opened.
@@ -78,12 +79,12 @@ pub(super) struct Drill {
     /// The node that supplied the last chunk of the last response.
     last: String,
     calls: BTreeMap<CallId, Expected>,
-    /// The acknowledgements that the agent has sent in this step, and those that it must send.
+    /// The acknowledgements that the agent has sent in this step. They must match `expected_acks`.
     acks: Vec<(PeerId, OutputAck)>,
     expected_acks: Vec<(PeerId, OutputAck)>,
     /// The start of the test on the agent's clock.
     began: Instant,
-    /// The further inboxes that test the limit.
+    /// The sessions of the additional inboxes, which are opened to test the limit on the number of inboxes.
     extra: Vec<SessionId>,
     pub(super) is_over: bool,
 }
@@ -177,7 +178,8 @@ impl Drill {
         Ok(())
     }
 
-    /// Returns whether the agent is still serving, and the inbox cannot have become idle.
+    /// Returns whether the test can continue: the agent is still serving, and the inbox cannot have reached its idle
+    /// timeout.
     fn is_undisturbed(&self, world: &World) -> bool {
         world.hosts[self.host].leaving.is_none() && local_time(world, self.host) < self.began + IDLE / 2
     }
@@ -286,7 +288,8 @@ impl Drill {
         self.ask(world, Request::Collect { prefix, session, progress, wait }, expected);
     }
 
-    /// Returns the chunks that the client lacks. The nodes take turns, beginning after the last one that had a turn.
+    /// Returns the chunks that the client has not received yet, up to the size limit of a response. Takes chunks from
+    /// the nodes in round-robin order, starting after the node that was served last.
     fn response(&mut self, progress: &BTreeMap<String, Progress>) -> Vec<Piece> {
         let mut all = Vec::new();
         for (name, node) in &self.nodes {

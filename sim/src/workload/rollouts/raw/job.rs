@@ -52,25 +52,25 @@ pub(super) struct Command {
     pub(super) end: Option<(Instant, Ended)>,
 }
 
-/// A raw job and everything that has been observed of it.
+/// A job that is submitted without a coordinator, and all observations about that job.
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) order: Order,
     pub(super) host: usize,
     pub(super) node: String,
-    /// The requests that have yet to be sent, and whether the job's event has been fired.
+    /// The requests that have not been sent yet.
     pub(super) requests: VecDeque<Request>,
     pub(super) is_fired: bool,
     pub(super) created_at: Instant,
-    /// The time at which the job last made progress, and whether that progress was the end of its session.
+    /// The time at which the job last made progress. The destruction of the job's session counts as progress.
     pub(super) progress_at: Instant,
     pub(super) is_destroyed: bool,
-    /// The generation of the agent that has reached a verdict.
+    /// The generation of the agent process that decided whether to run the job, or `None` before that decision.
     decided_by: Option<u64>,
     pub(super) is_over: bool,
     is_lost: bool,
     pub(super) command: Option<Command>,
-    /// The output of the command, and for each write, its end offset and its time.
+    /// The output of the command. `writes` holds the end offset and the time of each write to this output.
     pub(super) output: Vec<u8>,
     pub(super) writes: Vec<(usize, Instant)>,
     pub(super) command_ended_at: Instant,
@@ -80,15 +80,16 @@ pub(super) struct Job {
     pub(super) is_truncated: bool,
     /// The lengths of the chunks in the store, up to the first gap.
     stored: Vec<usize>,
-    /// The chunks that were sent on the direct stream, and the first number that the mock has not acknowledged.
+    /// The chunks that the agent has sent on the direct stream, keyed by chunk number. `taken` is the number of the
+    /// first chunk that the mock receiver has not acknowledged.
     pub(super) streamed: BTreeMap<u32, Bytes>,
     pub(super) taken: u32,
-    /// The first number that the mock has not received.
+    /// The number of the first chunk that has not reached the mock receiver.
     have: u32,
     silent_until: Instant,
     has_fallen_back: bool,
     fed: Option<Fed>,
-    /// The model of the direct stream, as long as the agent's state is certain.
+    /// The model of the direct stream. It is present only while the agent's state can be predicted exactly.
     stream: Option<Stream>,
     sent: Vec<Sent>,
 }
@@ -134,7 +135,8 @@ impl Job {
         self.host == host && !self.is_over && self.command.as_ref().is_some_and(|command| command.id == id)
     }
 
-    /// Returns whether the command has succeeded, and its health gate has not timed out.
+    /// Returns whether the job is waiting at its health gate: the command has succeeded, and the gate has not timed
+    /// out.
     pub(super) fn awaits_health(&self) -> bool {
         let end = self.command.as_ref().and_then(|command| command.end.as_ref());
         let has_succeeded = matches!(end, Some((_, Ended::Exited { code: Some(0) })));
@@ -426,7 +428,8 @@ impl Job {
         }
     }
 
-    /// Checks after a step that the agent has done all that is due, and that it will wake up for the next deadline.
+    /// Checks the agent after a step. The agent must have performed all due actions, and must have scheduled a wake-up
+    /// for the next deadline.
     pub(super) fn check_step(&mut self, world: &World) -> CheckOutcome {
         let (now, sent) = (local_time(world, self.host), std::mem::take(&mut self.sent));
         let (Some(command), Some(agent)) = (&self.command, world.agent(self.host)) else { return Ok(()) };

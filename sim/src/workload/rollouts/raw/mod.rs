@@ -184,7 +184,8 @@ impl Client {
         Ok(())
     }
 
-    /// Checks an action if it concerns a raw job. Returns whether it does.
+    /// Checks an agent's action on a child process, if the process belongs to a raw job. Returns `false` for all other
+    /// processes.
     pub(super) fn handle_child(&mut self, world: &World, host: usize, action: &Action) -> Result<bool, String> {
         let job = match action {
             Action::Start { env, .. } => {
@@ -236,7 +237,8 @@ fn destroy(session: SessionId) -> Ask {
     Ask::new(session::Request::Destroy { id: session.to_string() })
 }
 
-/// Returns the job of a notice, whether an operator should look into the notice, and a part of its text.
+/// Returns the expected properties of a notice: its job, whether it needs an operator's attention, and a substring of
+/// its message.
 const fn describe(event: &JobEvent) -> (Option<&JobPath>, bool, &'static str) {
     match event {
         JobEvent::Disabled => (None, false, "disable_remote_exec"),

@@ -20,12 +20,14 @@ use crate::kernel::rng::RngExt as _;
 
 /// The limit on the output of one command.
 pub(super) const OUTPUT_BYTES: usize = 300_000;
-/// The hosts that run [`GATED`]. Its check always passes on the first host, and never on the second.
+/// The host on which the health check of [`GATED`] always passes. One other host runs the service, and the check never
+/// passes there.
 pub(super) const HEALTHY_HOST: usize = 0;
 const UNHEALTHY_HOST: usize = 1;
-/// The service of the health gates. With access control, a configuration file may only use the prefix `many-`.
+/// The service that the jobs' health gates wait for. With access control, services in configuration files need the name
+/// prefix `many-`.
 const GATED: &str = "many-gate";
-/// The named command, and the timeout in its definition.
+/// The name of the command that the agents define in their configuration.
 const COMMAND: &str = "deploy";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -87,7 +89,7 @@ pub(super) struct Order {
     pub(super) timeout: Option<Duration>,
     pub(super) health_timeout: Option<Duration>,
     pub(super) output_bytes: usize,
-    /// The end of the command, or `None` if it runs until it gets a signal.
+    /// How the command ends, or `None` if it runs until it receives a signal.
     pub(super) end: Option<Ended>,
     /// The exit code after SIGTERM, or `None` if the command ignores that signal.
     pub(super) after_terminate: Option<Ended>,
@@ -204,7 +206,8 @@ impl Order {
         (self.value[field], self.verdict) = (value, Verdict::Malformed(verdict));
     }
 
-    /// Returns the requests that write and announce the job. A named job's event has the hash of `announced`.
+    /// Returns the requests that write the job and fire its event. If the job runs a named command, the event carries
+    /// the SHA-256 hash of `announced`.
     fn requests(&self, rng: &mut Rng, node: &str, announced: Option<String>) -> Vec<Request> {
         let session = self.session.to_string();
         let put = |rest: &str, value: String| {

@@ -1,5 +1,5 @@
-//! A mock of the agent at the other end of a direct stream. No simulated host has its address, so the network drops
-//! the messages to it after the checkers have seen them.
+//! A mock of the agent at the other end of a direct output stream. The mock's address belongs to no simulated host. The
+//! checkers see each message to the mock, and the network then drops the message.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 

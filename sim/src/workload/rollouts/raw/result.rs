@@ -14,7 +14,7 @@ use crate::kernel::World;
 use crate::{require, violation};
 
 impl Job {
-    /// Returns when one of the node's keys was first committed, and its value.
+    /// Returns the commit time and the value of the first write to the job's key `<node>/<rest>`.
     fn stored_key(&self, world: &World, rest: &str) -> Option<(Instant, Bytes)> {
         let key = format!("{}{}/{rest}", self.order.root, self.node);
         let version = world.record.model.versions(key.as_bytes()).first()?;
@@ -132,8 +132,8 @@ impl Job {
         Ok(())
     }
 
-    /// Checks that a chunk was not stored too early. The chunk begins at `offset` in the output. It was committed at
-    /// `at`, and its predecessor at `previous`.
+    /// Checks that an output chunk was not written to the store too early. `offset` is the chunk's position in the
+    /// output. `at` is the chunk's commit time, and `previous` is the commit time of the preceding chunk.
     fn check_stored(
         &self,
         previous: Instant,

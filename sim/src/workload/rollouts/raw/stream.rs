@@ -5,19 +5,19 @@ use std::collections::BTreeMap;
 use lictor_core::rpc::OutputAck;
 use lictor_core::time::{Duration, Instant};
 
-/// The size of a full chunk in the store, and on the stream.
+/// The size of a full output chunk in the KV store.
 pub(super) const STORED_CHUNK_BYTES: usize = 4 << 10;
 pub(super) const STREAMED_CHUNK_BYTES: usize = 32 << 10;
-/// The most output that an agent buffers for the store, and for the stream.
+/// The size limit of an agent's buffer for output that goes to the KV store.
 pub(super) const STORE_BUFFER_BYTES: usize = 64 << 10;
 pub(super) const STREAM_BUFFER_BYTES: usize = 256 << 10;
-/// The most chunks of one command that may be unacknowledged.
+/// The maximum number of unacknowledged chunks per command.
 pub(super) const MAX_CHUNKS: usize = 64;
 /// The time after which a chunk is sent even if it is not full.
 pub(super) const FLUSH: Duration = Duration::from_millis(500);
 /// The rate limit of the stream in bytes per second. One byte takes a whole number of nanoseconds.
 pub(super) const RATE: u32 = 10_000;
-/// The longest silence of the collecting agent, and the longest interval between retransmissions.
+/// The maximum time to wait for an acknowledgement from the collecting agent. After this time, the stream fails.
 const SILENCE: Duration = Duration::from_secs(5);
 const RESEND: Duration = Duration::from_secs(1);
 
@@ -28,14 +28,15 @@ pub(super) type Sent = Option<(u32, usize)>;
 #[derive(Debug)]
 pub(super) struct Stream {
     wait: Duration,
-    /// The size of the unsent output, the time from which it waits, and the time at which it last grew.
+    /// The number of output bytes that have not been sent yet. `waiting_since` is the start of their flush delay, and
+    /// `written_at` is the time of the command's last write.
     unsent: usize,
     waiting_since: Instant,
     written_at: Instant,
     pub(super) has_ended: bool,
     /// The lengths of the unacknowledged chunks.
     in_flight: BTreeMap<u32, usize>,
-    /// The number of chunks that were sent, and the number that have arrived.
+    /// The number of chunks sent so far, whether or not they have arrived.
     sent: u32,
     arrived: u32,
     pub(super) acknowledged_bytes: usize,
@@ -130,7 +131,7 @@ impl Stream {
         if self.in_flight.is_empty() { Instant::NEVER } else { self.heard_at + self.wait.min(SILENCE) }
     }
 
-    /// Returns when the agent must act without a further input.
+    /// Returns the agent's next deadline for this stream.
     pub(super) fn due(&self) -> Instant {
         self.output_at().min(self.heartbeat_at()).min(self.resend_at()).min(self.failure_at())
     }

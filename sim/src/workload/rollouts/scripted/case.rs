@@ -21,7 +21,8 @@ pub(super) const REMOTE: &str = "remote";
 pub(super) const SERVICE: &str = "web";
 /// The name of the named command.
 pub(super) const COMMAND: &str = "deploy";
-/// The most nodes of a remote datacenter whose services a plain job looks up.
+/// The limit on service lookups in a remote datacenter, at one lookup per node. The limit applies only to plain jobs,
+/// which can run without these lookups.
 pub(super) const MAX_REMOTE_LOOKUPS: usize = 512;
 
 /// A node of the job's datacenter.
@@ -61,7 +62,7 @@ impl Node {
     }
 }
 
-/// A job and its surroundings.
+/// A test case: a job and the datacenter in which it runs.
 #[derive(Debug)]
 pub(super) struct Case {
     pub(super) command: CommandSpec,

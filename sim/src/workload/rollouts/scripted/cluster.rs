@@ -23,7 +23,7 @@ use crate::kernel::rng::RngExt as _;
 const MAX_REASON_BYTES: usize = 2 << 10;
 const MAX_DETAILS_BYTES: usize = 16 << 10;
 
-/// A problem that affects some of the requests of one kind.
+/// An injected fault that affects some requests of one kind.
 #[derive(Debug)]
 struct Trouble {
     purpose: Purpose,
@@ -80,7 +80,7 @@ pub(super) struct Pending {
     pub(super) purpose: Purpose,
     pub(super) request: Request,
     earliest: Instant,
-    /// The reply that a problem forces.
+    /// The reply from an injected fault, which replaces the normal reply.
     forced: Option<Reply>,
 }
 
@@ -132,7 +132,8 @@ impl<'a> Cluster<'a> {
         pending
     }
 
-    /// Returns when a request is answered. `is_latest` is false if a later request for output has replaced it.
+    /// Returns the time at which the cluster answers a pending request. `is_latest` is false if a newer request for
+    /// output has replaced this request.
     pub(super) fn ready_at(&self, pending: &Pending, is_latest: bool) -> Instant {
         let blocks = match &pending.request {
             Request::Kv(kv::Request::Keys { read, .. }) => read.index == self.index,
@@ -177,7 +178,8 @@ impl<'a> Cluster<'a> {
         self.acts.insert((at, self.planned), act);
     }
 
-    /// Plans the response of a node that has received the job's event. The pauses lie around the job's timeouts.
+    /// Schedules the actions of a node that has received the job's event. The pauses between the actions are close to
+    /// the job's timeouts.
     fn start(&mut self, rng: &mut Rng, now: Instant, node: &str) {
         if !self.started.insert(node.to_owned()) || rng.one_in(10) {
             return;
@@ -214,7 +216,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Performs a request and returns the meaning of its reply.
+    /// Performs a request, and returns the reply in the model's abstract form.
     pub(super) fn perform(&mut self, rng: &mut Rng, now: Instant, pending: &Pending) -> Reply {
         let case = self.case;
         match (&pending.forced, &pending.purpose) {
@@ -294,7 +296,7 @@ fn draw_exit(rng: &mut Rng) -> Exit {
     Exit { text: format!("{code}\n{details}").into(), code, details: meaning }
 }
 
-/// Returns the answer that has the meaning `reply`.
+/// Converts the model's abstract `reply` to the concrete answer that the coordinator receives.
 pub(super) fn render(case: &Case, purpose: &Purpose, reply: &Reply) -> Answer {
     let entry = |value: &Bytes| {
         let (key, value, index) = (Bytes::new(), value.clone(), Index(1));

@@ -1,7 +1,8 @@
 //! Runs coordinators against a scripted cluster, and compares each of their outputs with a [model](model).
 //!
-//! `lictor exec` may talk to a Consul cluster or through a proxy, and other users may write a job's keys. The script
-//! produces such replies, which the simulated agents never send. Each job runs to its end on its own clock.
+//! The scripted cluster produces replies that the simulated agents never send. Such replies occur when `lictor exec`
+//! talks to Consul or through a proxy, or when other users write a job's keys. Each job runs to completion on its own
+//! clock.
 
 mod case;
 mod cluster;
@@ -118,7 +119,7 @@ impl Run<'_> {
         }
     }
 
-    /// Compares the outputs of the last input with the model's.
+    /// Checks that the coordinator and the model produced the same outputs for the last input.
     fn check_outputs(&mut self, rng: &mut Rng) -> CheckOutcome {
         let (mut requests, mut cancelled, mut events) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
         let early_outcome = self.coordinator.outcome();
@@ -177,7 +178,8 @@ impl Run<'_> {
     }
 }
 
-/// Compares an event with the model's. The model gives a part of a failure's message, in which `$` marks the end.
+/// Returns whether an event matches the model's expected event. For a failure, `expected` holds only a substring of the
+/// message. A trailing `$` anchors that substring to the end of the message.
 fn is_same(event: &CoordinatorEvent, expected: &CoordinatorEvent) -> bool {
     match (event, expected) {
         (CoordinatorEvent::Failed(why), CoordinatorEvent::Failed(part)) => format!("{why}$").contains(part),

@@ -15,10 +15,13 @@ use super::tally::Tally;
 
 /// The interval between renewals, which is half of the session's TTL.
 const RENEWAL: Duration = Duration::from_millis(7_500);
-/// The delay before a retry, and the time after which a transient error counts as permanent.
+/// The delay before a request is retried after a transient error. The error counts as permanent after `RETRY_TIMEOUT`.
 const RETRY: Duration = Duration::from_millis(500);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
-/// The time that a complete job waits for unexpected nodes. A user who takes longer to read restarts the timeouts.
+/// How long a completed job waits for responses from unexpected nodes.
+///
+/// This is also the threshold for a slow user: if the user takes longer than this to read the pending events, the job's
+/// timeouts restart.
 pub(super) const SETTLE: Duration = Duration::from_millis(100);
 const KEEPALIVE: Duration = Duration::from_secs(20);
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,7 +33,7 @@ const SESSION_LOST: &str = "The job's session ended before the job finished";
 enum Stage {
     Lookup,
     Setup,
-    /// The job is written, and is announced at this time.
+    /// The job has been written to the store. The field is the time at which to announce the job.
     Written(Instant),
     Running,
     /// The cleanup gives up at this time.
@@ -62,13 +65,13 @@ pub(super) struct Model<'a> {
     pub(super) open: Vec<Open>,
     /// The requests that the coordinator must cancel.
     pub(super) cancelled: BTreeSet<RequestId>,
-    /// The events that the coordinator must report. The text of a failure is a part of the message.
+    /// The events that the coordinator must report. A failure event holds only a substring of the expected message.
     pub(super) events: Vec<CoordinatorEvent>,
     pub(super) context: Context,
     stage: Stage,
     outcome: Option<Outcome>,
     retries: Vec<(Instant, Purpose)>,
-    /// The nodes whose services have yet to be requested, and those whose services are known.
+    /// The nodes whose services the coordinator has not requested yet.
     to_look_up: VecDeque<String>,
     looked_up: BTreeSet<String>,
     tally: Tally,
@@ -77,17 +80,18 @@ pub(super) struct Model<'a> {
     stream: Option<Stream>,
     /// Whether the user has been shown output that the direct stream has yet to acknowledge.
     owes_acknowledgement: bool,
-    /// The number of events that the user has not read, and the first input that arrived in the meantime.
+    /// The number of events that the user has not read. `unread_since` is the time of the first input that arrived
+    /// while events were unread.
     unread: usize,
     unread_since: Option<Instant>,
     renew_at: Instant,
     announced_at: Instant,
-    /// The time of the last activity of any node, and the time since which the nodes can be observed.
+    /// The time of the last activity on any node, or of the last restart of the timeouts if that is later.
     active_at: Instant,
     observing_since: Instant,
     failing_since: Option<Instant>,
     settles_at: Option<Instant>,
-    /// The remaining steps of the cleanup, and its last transient error.
+    /// The remaining steps of the cleanup.
     cleanup: VecDeque<Purpose>,
     cleanup_error: &'static str,
 }
@@ -172,7 +176,8 @@ impl<'a> Model<'a> {
         self.end(Outcome::Failed);
     }
 
-    /// Begins the cleanup. Only the creation of the session continues, so that the session can be destroyed.
+    /// Ends the job and begins the cleanup. Cancels all requests except a pending session creation, which must finish
+    /// so that the session can be destroyed.
     fn end(&mut self, outcome: Outcome) {
         if self.outcome.is_some() {
             return;
@@ -217,7 +222,7 @@ impl<'a> Model<'a> {
         self.proceed();
     }
 
-    /// Returns when the coordinator must act without a further input.
+    /// Returns the coordinator's next deadline.
     pub(super) fn due(&self) -> Instant {
         let own = match self.stage {
             Stage::Over => Instant::NEVER,
@@ -483,7 +488,7 @@ impl<'a> Model<'a> {
         }
     }
 
-    /// Shows an event of a node, and applies it to the node's slot.
+    /// Reports a node's event to the user, and updates the node's slot in the rollout.
     fn report(&mut self, node: &str, event: CoordinatorEvent) {
         self.active_at = self.now;
         let stops = if let CoordinatorEvent::Ended { code, .. } = event {
@@ -498,7 +503,8 @@ impl<'a> Model<'a> {
         }
     }
 
-    /// Returns whether the timeouts run. They do not while a node's response could go unnoticed.
+    /// Returns whether the coordinator would notice a node's response now. The job's timeouts are suspended while this
+    /// is false.
     fn can_observe(&self) -> bool {
         self.unread == 0
             && self.failing_since.is_none()
@@ -506,8 +512,8 @@ impl<'a> Model<'a> {
             && !self.underway().any(|purpose| matches!(purpose, Purpose::Read(..) | Purpose::Fire(_)))
     }
 
-    /// Returns when a node that has had its slot since `since` counts as failed. Only a rollout times each node
-    /// separately.
+    /// Returns the time at which a silent node counts as failed. `since` is the time at which the node got its slot.
+    /// Each node has an independent timeout only if the job is a rollout.
     fn deadline(&self, node: &str, since: Instant) -> Instant {
         let own = self.tally.responses.get(node).map_or(since, |response| response.last_seen.max(since));
         let shared = if self.case.is_rollout() { self.observing_since } else { self.active_at };
@@ -573,7 +579,8 @@ impl<'a> Model<'a> {
         }
     }
 
-    /// Reads the listed chunks, in turn from each node, and then the exit codes. Lists again once all are read.
+    /// Requests the unread output chunks, alternating between nodes, and then the exit codes. Once all reads have
+    /// finished, lists the job's keys again.
     fn fetch(&mut self) {
         while self.reads() < CONCURRENCY {
             let with_chunks = self.tally.responses.iter().filter(|(_, it)| !it.unread.is_empty());

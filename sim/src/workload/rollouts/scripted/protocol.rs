@@ -1,4 +1,5 @@
-//! The requests of a job, as the documentation specifies them, and the meanings of their replies.
+//! Builds a job's expected requests according to the documentation, and defines the abstract replies that the model
+//! uses.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +28,7 @@ pub(super) const BLOCK: Duration = Duration::from_secs(30);
 pub(super) const SERVER: &str = "far";
 /// The text of every injected error.
 pub(super) const ERROR: &str = "injected error";
-/// The ID of every fired event.
+/// The fixed ID that the scripted cluster assigns to every fired event.
 pub(super) const EVENT_ID: Uuid = Uuid::from_u128(9);
 /// The inbox on the coordinator's agent.
 pub(super) const INBOX: Inbox = Inbox {
@@ -49,7 +50,8 @@ pub(super) enum Purpose {
     WriteJob,
     Fire(Vec<String>),
     List,
-    /// Reads a node's chunk, or its exit code if there is no number. The flag demands a consistent read.
+    /// A read of a node's output chunk, or of the node's exit code if the chunk number is `None`. The `bool` is true if
+    /// the read must be consistent.
     Read(String, Option<u32>, bool),
     Collect,
     Renew,
@@ -78,7 +80,7 @@ pub(super) struct Exit {
     pub(super) details: Option<(NodeStatus, String, Option<Duration>)>,
 }
 
-/// The meaning of a reply.
+/// A reply in the abstract form that the model uses.
 #[derive(Clone, Debug)]
 pub(super) enum Reply {
     /// The request succeeded, and its result follows from the [`Case`].
@@ -96,7 +98,7 @@ pub(super) enum Reply {
     Pieces(Vec<Piece>),
 }
 
-/// The state of a job that its requests depend on.
+/// The job state that is needed to build the expected requests.
 #[derive(Debug, Default)]
 pub(super) struct Context {
     /// The index on which the next listing blocks.
@@ -105,7 +107,7 @@ pub(super) struct Context {
     /// The job's value as the coordinator wrote it.
     pub(super) job: Bytes,
     pub(super) progress: BTreeMap<String, Progress>,
-    /// Whether a request for output may only keep the inbox open.
+    /// Whether the next request for output must be a keepalive, which only keeps the inbox open.
     pub(super) is_keepalive: bool,
 }
 

@@ -9,14 +9,14 @@ use lictor_core::time::{Duration, Instant};
 use super::case::Case;
 use super::protocol::{Exit, escaped};
 
-/// The space in one event for node names and for the service and tag filters.
+/// The number of bytes that one event has available for node names, the service filter and the tag filter.
 const EVENT_NAME_BYTES: usize = 200;
 
 /// The response of one node so far.
 #[derive(Debug, Default)]
 pub(super) struct Response {
     pub(super) is_acknowledged: bool,
-    /// The chunks that a listing has shown, and whose reads have not begun.
+    /// The chunks that have appeared in a key listing but have not been requested yet.
     pub(super) unread: BTreeSet<u32>,
     /// The chunks that have arrived.
     pub(super) chunks: BTreeMap<u32, Bytes>,
@@ -76,9 +76,10 @@ pub(super) struct Tally {
     pub(super) is_certain: bool,
     pub(super) skipped: Vec<Skipped>,
     pub(super) responses: BTreeMap<String, Response>,
-    /// The number of targets that events have named.
+    /// The number of target nodes on which the job has been started.
     started: usize,
-    /// The nodes that occupy a slot, each with the time at which it got the slot or its event was fired.
+    /// The nodes that occupy a concurrency slot, each with a start time. The time is set when the node gets the slot,
+    /// and is reset when the node's event is fired.
     pub(super) slots: BTreeMap<String, Instant>,
     succeeded: usize,
     failed: BTreeSet<String>,
@@ -138,7 +139,8 @@ impl Tally {
         }
     }
 
-    /// Frees a node's slot. Returns whether the node keeps the rollout from starting on further nodes.
+    /// Frees a node's concurrency slot and records the node's result. Returns `true` if that result stops the rollout
+    /// before all targets have started.
     pub(super) fn free_slot(&mut self, case: &Case, node: &str, is_success: bool) -> bool {
         if self.slots.remove(node).is_none() || self.failed.contains(node) {
             return false;

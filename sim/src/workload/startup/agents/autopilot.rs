@@ -27,7 +27,7 @@ struct Outage {
     leader: usize,
     victim: usize,
     since: Instant,
-    /// The silence after which the victim is unhealthy.
+    /// How long the stopped voter may go without contact before it counts as unhealthy.
     silent_after: Duration,
     /// Whether gossip reports that the victim has failed.
     has_failed: bool,
@@ -77,7 +77,7 @@ impl Outage {
         same(RULE, "the summary", &actual, &(raft.members().servers.len(), are_healthy, tolerance))
     }
 
-    /// Returns the time from the outage to the first notice about a server that `matches` accepts.
+    /// Finds the first server event that satisfies `matches`, and returns its time relative to the start of the outage.
     fn first(&self, matches: impl Fn(&ServerEvent) -> bool) -> Option<Duration> {
         let found =
             self.site.notices.iter().find(|(_, notice)| matches!(notice, Notice::Servers(event) if matches(event)));

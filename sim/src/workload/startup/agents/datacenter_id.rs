@@ -33,7 +33,7 @@ fn advertised(site: &Site) -> Result<Option<Id>, String> {
     Ok(tag(DATACENTER_ID_TAG).map(|id| (id, true)).or_else(|| Some((tag(PROPOSED_DATACENTER_ID_TAG)?, false))))
 }
 
-/// Shows random IDs of two other servers to a leader.
+/// Checks which datacenter ID a leader adopts when two other servers advertise random IDs.
 pub(super) fn leader(rng: &mut Rng) -> CheckOutcome {
     let mut members = site::voters(&[US, 10, 11]);
     members.servers.iter_mut().for_each(|(id, server)| server.voter = *id == peer(US));
@@ -70,7 +70,8 @@ pub(super) fn leader(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Lets a server with a stored ID join a leader whose ID is agreed. The leader's ID must win.
+/// Joins a server to a cluster that has already agreed on a datacenter ID. The server must replace its stored ID with
+/// the leader's ID.
 pub(super) fn follower(rng: &mut Rng) -> CheckOutcome {
     let (mut config, id) = (site::wan_server(US, "dc1"), Uuid::from_u128(2));
     let stored = draw(rng);

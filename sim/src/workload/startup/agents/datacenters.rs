@@ -1,4 +1,5 @@
-//! Checks a server's view of other datacenters: the binding of a name to an ID, their order, and lost conflicts.
+//! Checks how a server binds datacenter names to IDs, and how it orders datacenters. Also checks what happens when the
+//! server loses a name or ID conflict in the WAN pool.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ use super::site::{self, Site, US, address, peer, secs};
 use super::{CheckOutcome, RngExt as _, ms, same};
 
 const RULE: &str = "wan/datacenter-names";
-/// The LAN tag in which servers share the ID that the contested name `dc2` is bound to.
+/// The LAN gossip tag in which a server advertises its datacenter ID for `dc2`, if several datacenters claim that name.
 const SHARED_TAG: &str = "dc_id:dc2";
 /// The servers that have no disk.
 const IN_MEMORY: [usize; 2] = [12, 13];
@@ -31,11 +32,12 @@ struct Claimant {
     age: u64,
 }
 
-/// The model of the name `dc2`.
+/// A model of how the agent binds the name `dc2` to a datacenter ID.
 #[derive(Debug, Default)]
 struct Name {
     pool: BTreeMap<usize, Claimant>,
-    /// The bound ID and its known servers, each with whether the server has left.
+    /// The datacenter ID that the name is bound to, and the known servers with that ID. The `bool` is true if the
+    /// server has left.
     binding: Option<(Uuid, BTreeMap<usize, bool>)>,
     /// The ID that a server in the LAN pool advertises for the name.
     shared: Option<Uuid>,
@@ -190,7 +192,8 @@ pub(super) fn names(rng: &mut Rng) -> CheckOutcome {
     same(RULE, "the members that are marked as outsiders", &marked.collect(), &expected)
 }
 
-/// Checks that datacenters are ordered by median distance, and are dropped when the server loses its name or its ID.
+/// Checks that a server orders datacenters by the median distance to their servers. Also checks that the server forgets
+/// all other datacenters after losing a name or ID conflict in the WAN pool.
 pub(super) fn order(rng: &mut Rng) -> CheckOutcome {
     const RULE: &str = "wan/datacenter-order";
     let mut config = site::wan_server(US, "dc3");

@@ -19,7 +19,8 @@ const COMMAND_REFUSED: &str = "exec= is allowed only in the settings retry_join 
 /// The host name in the configuration.
 const HOST: &str = "all_the-servers.test";
 
-/// Draws a command. Also returns the start of its error messages, which may name only the program.
+/// Generates a discovery command, and the expected prefix of its error messages. The messages may reveal the program
+/// name, but no other part of the command.
 fn draw_command(rng: &mut Rng) -> (String, String) {
     let long = "p".repeat(129);
     let shortened = format!("{}... (129 bytes)", &long[..128]);
@@ -138,7 +139,7 @@ fn sorted(mut event: PoolEvent) -> PoolEvent {
     event
 }
 
-/// Plays the driver and the contacted agents for several attempts to join.
+/// Checks several attempts to join a pool. The test stands in for the driver and for the contacted agents.
 pub(super) fn retries(rng: &mut Rng) -> CheckOutcome {
     let (wan, has_host, has_leader) = (rng.one_in(2), rng.one_in(3), !rng.one_in(3));
     let mut commands = vec![draw_command(rng)];
@@ -217,7 +218,8 @@ pub(super) fn retries(rng: &mut Rng) -> CheckOutcome {
     same(RULE, "the reply to a join with a command", &site.call(US, request), &refusal)
 }
 
-/// Checks that an agent which has joined tries again only while its pool lacks a member that the agent needs.
+/// Checks `retry_join` after a successful join. The agent must retry only while a required member is missing from its
+/// pool.
 pub(super) fn completeness(rng: &mut Rng) -> CheckOutcome {
     let (wan, has_leader, interval) = (rng.one_in(2), !rng.one_in(3), secs(2));
     let (mut config, join) = (site::wan_server(US, "dc1"), vec!["exec=list".to_owned()]);

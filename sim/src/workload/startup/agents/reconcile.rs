@@ -87,7 +87,7 @@ pub(super) fn members(rng: &mut Rng) -> CheckOutcome {
     same(RULE, "the final nodes", &nodes(&site), &model)
 }
 
-/// Edits the catalog by hand, and checks which full pass corrects each edit.
+/// Edits the catalog directly, and checks when the leader's periodic full reconciliation reverts each edit.
 pub(super) fn full_passes(rng: &mut Rng) -> CheckOutcome {
     let mut site = elect(&leader(), rng)?;
     let count = *rng.pick(&[2, 2, 2, 140]);

@@ -13,7 +13,8 @@ use super::{CheckOutcome, RngExt as _, holds, ms, same};
 const RULE: &str = "join/former-members";
 const MEMBERS_FILE: &str = "agent/members";
 
-/// Refuses all joins of one round. Checks that the agent tries each of `former` once, and three at a time.
+/// Refuses every join in one round of attempts. Checks that the agent contacts each member in `former` once, with up to
+/// three joins at a time.
 fn refuse_round(site: &mut Site, former: &BTreeSet<usize>) -> CheckOutcome {
     let mut untried = former.clone();
     loop {
@@ -86,7 +87,8 @@ pub(super) fn rejoin(rng: &mut Rng) -> CheckOutcome {
     same(RULE, "the remaining notices", &site.take_pool_events(false), &Vec::new())
 }
 
-/// Checks that a client agent asks at most eight servers at a time for the leader, and takes turns among them.
+/// Checks how a client agent looks for the leader. The agent must query at most eight servers at a time, and must
+/// rotate through the servers.
 pub(super) fn leader_queries(rng: &mut Rng) -> CheckOutcome {
     let mut site = Site::new(&site::client(US), rng);
     let servers: BTreeSet<usize> = (10..10 + *rng.pick(&[3, 8, 9, 16])).collect();

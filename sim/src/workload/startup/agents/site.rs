@@ -112,7 +112,7 @@ pub(super) struct Site {
     /// Whether file tasks fail for lack of space.
     pub(super) is_full: bool,
     pub(super) notices: Vec<(Instant, Notice)>,
-    /// The first message of each gossip packet that no running agent has received.
+    /// The gossip packets that were not delivered to a running agent. Only the first message of each packet is kept.
     pub(super) packets: Vec<(SocketAddr, Message)>,
     /// The RPC messages that no running agent has received.
     pub(super) messages: Vec<(usize, Body)>,

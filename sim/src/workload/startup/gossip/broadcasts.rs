@@ -69,7 +69,8 @@ pub(super) fn queue(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Draws options and a number of peers. Also returns the transmissions per broadcast and per round.
+/// Generates a random pool. Returns the gossip options, the number of peers, the number of transmissions per broadcast,
+/// and the number of transmissions per gossip round.
 fn draw_pool(rng: &mut Rng) -> (Options, usize, usize, usize) {
     let (mult, nodes) = (rng.between(1, 5) as usize, rng.between(1, 4) as usize);
     let gossip_interval = ms(*rng.pick(&[200, 500]));

@@ -10,7 +10,7 @@ use super::rig::{self, Rig, US, address, ms, name};
 use super::{CheckOutcome, RngExt as _, same};
 
 const RULE: &str = "gossip/conflicts";
-/// The number of the rival's address.
+/// The host number of the rival, a member that claims the same name or ID as the member under test.
 const RIVAL: usize = 77;
 
 /// Announces `rival` to the member, and returns the sequence number of the resulting vote.

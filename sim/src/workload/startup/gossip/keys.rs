@@ -68,7 +68,8 @@ pub(super) fn keyring(rng: &mut Rng) -> CheckOutcome {
 struct Pool {
     members: Vec<Gossip>,
     now: Instant,
-    /// The number of packets that the last member still receives.
+    /// The number of packets that will still be delivered to the pool's last member. All later packets to that member
+    /// are dropped.
     receives: u64,
     /// The time and the transport of each packet that the last member has missed. `true` stands for a stream.
     missed: Vec<(Instant, bool)>,

@@ -75,7 +75,8 @@ pub(super) struct MemberList {
     pub(super) health: u32,
     pub(super) counters: Counters,
     pub(super) events: Vec<String>,
-    /// The queued claim and the queued intent. Each input concerns one member, so each queue holds one at most.
+    /// The claim and the intent that are queued for broadcast. Each input concerns a single member, so each queue holds
+    /// at most one message.
     pub(super) broadcasts: [Option<Message>; 2],
 }
 

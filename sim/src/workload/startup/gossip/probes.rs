@@ -44,7 +44,8 @@ impl Prober {
         [ping].into_iter().chain(buddy).collect()
     }
 
-    /// Checks the requests that follow a ping without an ack. Returns the members that were asked to help.
+    /// Checks the fallback requests that are sent after a ping gets no ack. Returns the members that were asked to send
+    /// an indirect ping.
     fn check_fallback(&mut self, seq: u64, target: usize) -> Result<Vec<usize>, String> {
         let (streams, requests): (Vec<Sent>, Vec<Sent>) =
             take_probes(&mut self.rig).into_iter().partition(|it| it.is_stream);

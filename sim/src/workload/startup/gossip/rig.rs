@@ -77,7 +77,8 @@ pub(in super::super) fn quiet() -> Options {
     }
 }
 
-/// Creates a member. Redraws its seed until no disabled timer is staggered into the first day.
+/// Creates a member whose disabled timers do not fire during the first day. A disabled timer has a very long interval
+/// but a random first deadline, so this function tries seeds until it finds a suitable one.
 pub(super) fn start(member: usize, options: &Options, rng: &mut Rng) -> Gossip {
     let Record { name, profile, .. } = record(member, State::Alive);
     let identity = Identity { name: name.to_string(), address: profile.address, tags: Tags::clone(&profile.tags) };

@@ -1,5 +1,5 @@
-//! A model of the catalog. The model does not track which command affects which topic. It compares the data of every
-//! topic before and after each change instead.
+//! A model of the catalog. A *topic* is a part of the catalog that a blocking query can watch. To find the topics that
+//! a command affects, the model compares every topic's data before and after the command.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -85,7 +85,8 @@ impl Rows {
         self.services.values().filter(move |service| service.node.eq_ignore_ascii_case(node))
     }
 
-    /// Returns the data of a topic. Before protocol 9, a check's topics ignore the tags of its service.
+    /// Returns the data that a topic's query results depend on. Before protocol 9, topics that list checks do not
+    /// depend on the tags of the checks' services.
     fn parts<'a>(&'a self, topic: &'a CatalogTopic, has_tags: bool) -> Vec<Part<'a>> {
         let of_node = |node: &'a Arc<Node>| {
             Part::Node([&node.name, &node.id, &node.address], node.tagged_addresses.as_ref(), &node.meta)
@@ -125,7 +126,8 @@ impl Rows {
         parts
     }
 
-    /// Returns whether a topic about one node, service or state has no rows.
+    /// Returns whether a topic has no rows. Only topics for a single node, service or check state can be vacant.
+    /// Catalog-wide topics always return `false`.
     pub(super) fn is_vacant(&self, topic: &CatalogTopic) -> bool {
         use CatalogTopic::{AnyState, Coordinates, Nodes, ServiceNames};
         !matches!(topic, Nodes | ServiceNames | Coordinates | AnyState) && self.parts(topic, false).is_empty()

@@ -1,5 +1,5 @@
-//! Applies random commands directly to a store that no server holds, and compares the store with a model after each
-//! command. Without concurrency, every reply, index, tombstone and notification has exactly one correct value.
+//! Applies random commands directly to a standalone store, and compares the store with a model after each command.
+//! There is no concurrency, so every reply, index, tombstone and notification has exactly one correct value.
 
 mod catalog;
 mod draw;
@@ -78,7 +78,7 @@ struct Tables {
     store: Store,
     model: Model,
     sweeping: Sweeping,
-    /// Whether the store is known to have no pending large change.
+    /// Whether sweeping is known to have finished. Sweeping writes a large change to the store's rows in small steps.
     is_swept: bool,
 }
 
@@ -89,7 +89,7 @@ impl Tables {
         Ok(tables)
     }
 
-    /// Replaces the store with its own decoded image, as a restart does. Returns the image.
+    /// Encodes the store as a snapshot image and loads it again, as a restart does. Returns the image.
     fn reload(&mut self) -> Result<Bytes, String> {
         let image: Vec<u8> = Encoder::new(Bytes::new(), self.store.clone(), 300).collect::<Vec<_>>().concat();
         let mut decoder = Decoder::new();

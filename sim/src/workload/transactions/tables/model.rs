@@ -22,7 +22,8 @@ use uuid::Uuid;
 
 use super::catalog::{Catalog, path};
 
-/// The expected contents of a store. All indexes except `applied` are visible indexes.
+/// The expected contents of a store. `applied` is a raft log index. All other indexes are the client-visible ones,
+/// which a restore may shift.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Model {
     pub(super) applied: Index,
@@ -118,7 +119,8 @@ impl Model {
         Ok(Response::Done(true))
     }
 
-    /// Replaces the contents with those of `image`, as the effect of the last command.
+    /// Restores the snapshot `image`, replacing the model's contents. The restore takes effect at the index of the last
+    /// applied command.
     pub(super) fn restore(&mut self, image: &Self) {
         let shift = self.shift.max((image.index().0 + 1).saturating_sub(self.applied.0));
         let at = Index(self.applied.0 + shift);

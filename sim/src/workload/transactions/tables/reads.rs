@@ -1,4 +1,5 @@
-//! Compares the results of reads with the model, including both of their indexes.
+//! Compares the results of reads with the model. The comparison includes the index that the client receives, and the
+//! index of the result's last change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use super::model::Model;
 use super::same;
 use crate::check::CheckOutcome;
 
-/// The expected result of a read, and the number of rows that it scans. Reads of a few rows count as 0.
+/// The expected result of a read, and the number of rows that the read scans. The number is 0 for kinds of reads that
+/// touch only a few rows.
 type Expected = (QueryResult, usize);
 
 fn result(index: Index, changed: Index, reply: Reply) -> QueryResult {
@@ -214,7 +216,8 @@ impl Model {
     }
 }
 
-/// Checks a read and the store's estimates for it. `is_swept` is true if the store has no pending large change.
+/// Checks a read against the model: its result, the index of its last change, and the store's estimate of its cost.
+/// `is_swept` is true if the store has finished writing all large changes to its rows.
 pub(super) fn check(store: &Store, model: &Model, request: &Request, is_swept: bool) -> CheckOutcome {
     let (query, (expected, scanned)) =
         StoreQuery::of(request).zip(model.read(request)).expect("only reads of the store are generated");

@@ -1,4 +1,5 @@
-//! Checks the conversions of a read's result: WAN addresses, and the result types of release 0.1.0.
+//! Checks two conversions of a read's result: the translation to WAN addresses, and the conversion to the deprecated
+//! result types of release 0.1.0.
 
 #![allow(deprecated, reason = "the deprecated result types must keep working")]
 
@@ -11,7 +12,8 @@ use lictor_core::store::{Answer, Body, QueryResult, Store, StoreQuery};
 use super::same;
 use crate::check::CheckOutcome;
 
-/// Checks the conversions of a query's result, which must equal `expected`.
+/// Checks that a query's result converts correctly to WAN addresses and to the deprecated result types. `expected` is
+/// the result before conversion.
 pub(super) fn check(store: &Store, query: StoreQuery<'_>, expected: &QueryResult) -> CheckOutcome {
     let (rows, body) = match expected.reply.clone() {
         Ok(Response::KvEntries(read)) => (read.value.len(), Body::Entries(read.value)),

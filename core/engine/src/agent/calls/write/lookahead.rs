@@ -1,8 +1,9 @@
-//! The lookahead store: a copy of the store to which the leader's entire log is applied, including uncommitted entries.
+//! The lookahead store: a copy of the leader's store with the entire log applied, including uncommitted entries.
 //!
-//! The permission for a catalog write depends on the rows that the write replaces. An earlier entry that is not applied
-//! yet may change those rows. A write can commit only if all earlier entries commit. It is therefore safe to propose
-//! the write if it is also authorized against the lookahead store.
+//! The leader uses this copy to authorize catalog writes. The permission that a write needs depends on the rows that it
+//! replaces, and pending log entries may still change those rows. A write can commit only if all earlier entries
+//! commit, so the copy shows the rows as the write will find them. A write that is also authorized against the copy is
+//! therefore safe to propose.
 
 use crate::id::{Index, Term};
 use crate::raft::{Entry, Payload};

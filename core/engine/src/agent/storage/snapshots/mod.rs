@@ -55,7 +55,7 @@ pub(crate) struct Snapshots {
     /// The end of the current pause. During a pause, the server neither takes nor receives snapshots. A pause starts if
     /// the disk is full or a received snapshot is invalid.
     pause_until: Instant,
-    /// The target of the log compaction in progress, which is the position of a snapshot.
+    /// The snapshot position up to which the log is being compacted, or `None` if no compaction is in progress.
     compacting: Option<Position>,
     /// The stores that are no longer needed. The driver drops them.
     obsolete: Vec<Store>,

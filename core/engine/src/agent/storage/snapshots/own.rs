@@ -79,8 +79,8 @@ pub(super) struct Growth {
 }
 
 impl Growth {
-    /// Restores the log growth that an aborted snapshot would have covered. That growth then counts towards the next
-    /// snapshot.
+    /// Adds back the entries and bytes that an aborted snapshot would have covered, so that they count towards the
+    /// threshold for the next snapshot.
     pub(super) const fn take_back(&mut self, before: Self) {
         self.entries += before.entries;
         self.bytes += before.bytes;

@@ -64,8 +64,9 @@ impl Receiver {
         }
     }
 
-    /// Compares the transfer of `piece` with the current transfer. A later transfer replaces the current one, and an
-    /// earlier transfer is ignored. Returns `None` if the leader or the term differs.
+    /// Returns whether `piece` belongs to an earlier snapshot transfer (`Less`), this transfer (`Equal`) or a later one
+    /// (`Greater`). Returns `None` if the leader or the term differs. The caller ignores an earlier transfer and
+    /// switches to a later one.
     pub(super) fn compare(&self, leader: PeerId, term: Term, piece: &Piece) -> Option<Ordering> {
         let is_same = (self.leader, self.term) == (leader, term);
         is_same.then(|| (piece.transfer, piece.snapshot).cmp(&(self.transfer, self.position)))

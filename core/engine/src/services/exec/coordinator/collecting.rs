@@ -1,11 +1,12 @@
-//! Fetches command output from the coordinator's agent (`collector.rs`). The nodes send this output to that agent over
-//! the direct stream.
+//! Fetches command output from the job's inbox, a buffer on the coordinator's agent (`collector.rs`). Nodes send their
+//! output directly to the inbox, bypassing the raft log.
 //!
-//! The coordinator sends the next request once the user has seen the previous output. That request acknowledges the
-//! output, which lets the nodes send more. A pending request is replaced as soon as more output can be acknowledged,
-//! because the nodes may be blocked on that acknowledgement. While earlier output is still waiting to be shown to the
-//! user, periodic keepalives keep the inbox open. A persistent error ends the collection, and the agents fall back to
-//! the store.
+//! The coordinator requests more output once the user has seen the previous output. Each request also acknowledges the
+//! previous output, which lets the nodes send more. Nodes may be blocked on that acknowledgement, so the coordinator
+//! replaces a pending request as soon as it can acknowledge more.
+//!
+//! While the user is behind, periodic keepalives keep the inbox open. After a persistent error, the coordinator stops
+//! fetching, and the nodes write their output to the store instead.
 
 use super::{Coordinator, LISTING_WAIT, Purpose, RETRY_INTERVAL, RequestError, TIMEOUT};
 use crate::api::exec::{Inbox, Piece, Progress, Request};

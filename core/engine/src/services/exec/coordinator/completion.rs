@@ -76,7 +76,8 @@ impl Coordinator {
         self.quiet_since + if is_running { 2 * self.options.wait } else { self.options.wait }
     }
 
-    /// Returns whether the idle timeout is running. It runs only while the coordinator can observe the nodes.
+    /// Returns whether the job's idle timeout is running. The timeout is suspended while the coordinator could miss
+    /// node activity, for example while its reads are failing.
     pub(super) fn is_idle_timer_running(&self) -> bool {
         let firing = self.pending.values().any(|purpose| matches!(purpose, Purpose::FireEvent(_)));
         let collects = self.collecting.as_ref().is_none_or(|collecting| collecting.failing_since.is_none());
@@ -90,8 +91,8 @@ impl Coordinator {
         self.start_cleanup(now, Outcome::Success);
     }
 
-    /// Returns a summary that contains only the skipped nodes. A node is omitted if it was skipped at the start but
-    /// responded anyway.
+    /// Returns a summary that lists only the skipped nodes. A node no longer counts as skipped if it has acknowledged
+    /// the job.
     fn summary_of_skipped(&self) -> Summary {
         let skipped = self.expected.skipped.iter().filter(|(node, _)| !self.nodes.has_acknowledged(node));
         let skipped: Vec<Skipped> = skipped.map(|(node, reason)| Skipped::new(node, *reason)).collect();

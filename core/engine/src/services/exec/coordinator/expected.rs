@@ -28,9 +28,11 @@ use crate::services::exec::layout::CommandSpec;
 
 /// The maximum number of concurrent requests.
 const WINDOW: usize = 16;
-/// The node limit for service lookups in a remote datacenter. The limit does not apply if the job requires the result.
-/// Remote lookups are slow, and their result is only informational: it is incomplete and does not show which nodes have
-/// remote execution enabled.
+/// The maximum number of nodes whose services are looked up in a remote datacenter. With more nodes, the lookup is
+/// abandoned, unless the job cannot proceed without it.
+///
+/// Remote lookups are slow and normally only informational: their result is incomplete and does not show which nodes
+/// have remote execution enabled.
 const MAX_REMOTE_LOOKUPS: usize = 512;
 
 /// The data that a lookup request fetches.
@@ -58,7 +60,8 @@ pub(super) struct Lookup {
     is_named: bool,
     /// The name of the coordinator's agent.
     agent: String,
-    /// Whether the job cannot proceed without the result. If so, `MAX_REMOTE_LOOKUPS` does not apply.
+    /// Whether the job needs the list of expected nodes in order to proceed. If so, `MAX_REMOTE_LOOKUPS` does not
+    /// apply.
     is_required: bool,
     /// The number of members in the local datacenter, as reported by the coordinator's agent. `None` if unknown.
     member_count: Option<usize>,

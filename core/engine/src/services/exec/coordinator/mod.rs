@@ -133,7 +133,8 @@ pub struct Coordinator {
     /// Whether the job asks the agents for the details of their results.
     wants_details: bool,
     collecting: Option<Collecting>,
-    /// The number of events that the driver has not yet shown to the user, and the time at which that backlog began.
+    /// The number of events that the driver has not yet shown to the user. `undelivered_since` records when this
+    /// backlog began.
     undelivered: usize,
     undelivered_since: Option<Instant>,
     lookup: Lookup,
@@ -262,8 +263,8 @@ impl Coordinator {
         self.advance(now);
     }
 
-    /// Restarts the idle timeouts. Called when the coordinator was unable to observe the nodes and can observe them
-    /// again.
+    /// Restarts the idle timeouts. Called after a period in which the coordinator could have missed node activity, for
+    /// example because its reads were failing.
     const fn restart_idle_timer(&mut self, now: Instant) {
         self.quiet_since = now;
         self.listening_since = now;

@@ -66,7 +66,8 @@ struct Node {
     exit: Exit,
     /// The details that follow the exit code, if the agent wrote any.
     report: Option<Report>,
-    /// The time at which the node was first seen, and the time at which its exit key first appeared in a listing.
+    /// The time at which the coordinator first saw the node. `exit_seen` records when the node's exit key was first
+    /// listed.
     first_seen: Instant,
     exit_seen: Instant,
     /// The time of the node's most recent activity.
@@ -226,8 +227,8 @@ impl Nodes {
         self.take_events(&name)
     }
 
-    /// Returns the progress of all nodes that use the direct stream. The `taken` field acknowledges every chunk that
-    /// has been reported.
+    /// Returns each node's progress for the next request to the collector. `taken` acknowledges all chunks reported to
+    /// the user so far. Nodes that send output only through the store are omitted.
     pub(super) fn progress(&self) -> BTreeMap<String, Progress> {
         let collected = self.all.iter().filter_map(|(name, node)| {
             let have = node.collected?;

@@ -219,7 +219,7 @@ impl Options {
         !(self.service_name.is_empty() && self.node_meta.is_empty() && self.filter.is_empty())
     }
 
-    /// Returns whether the job's events select their target nodes by name.
+    /// Returns whether the events that announce the job must list the target nodes by name.
     pub(super) fn addresses_nodes(&self, command: &CommandSpec) -> bool {
         self.is_rolling() || self.has_catalog_filters() || self.needs_new_agents(command)
     }

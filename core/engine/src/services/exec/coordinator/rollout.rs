@@ -69,7 +69,8 @@ impl Rollout {
         names
     }
 
-    /// Records that the event for these nodes was fired at `now`. The nodes could not respond before that.
+    /// Resets the start time of these nodes to `now`, when the job was announced to them. They could not have responded
+    /// earlier.
     pub(super) fn handle_fired(&mut self, names: &[String], now: Instant) {
         for name in names {
             if let Some(started_at) = self.running.get_mut(name) {

@@ -640,7 +640,7 @@ fn failed_canary_stops_the_rollout() {
     }
 }
 
-/// The last node of a rollout may never respond, or may respond late.
+/// Checks that a rollout fails if its last node never responds, but succeeds if that node is only late.
 #[test]
 fn silent_node_fails_a_rollout() {
     let options = || Options { max_parallel: Some(2), ..Options::default() };

@@ -1,4 +1,5 @@
-//! Manages a job's command: its start, timeout and exit, and the health gate that follows the exit.
+//! Starts a job's command, enforces its timeout and handles its exit. Also implements the health gate, an optional wait
+//! for a service to become healthy after the command succeeds.
 
 use super::{Job, JobContext, JobStage, ProcessState};
 use crate::duration;
@@ -63,7 +64,8 @@ impl Job {
         }
     }
 
-    /// Handles an expired deadline by terminating the command or failing the health gate.
+    /// Handles an expired deadline. Terminates the command if it is still running. Otherwise fails the job, because its
+    /// service did not become healthy in time.
     pub(super) fn time_out(&mut self, context: &mut JobContext<'_>) {
         if self.process == ProcessState::Running {
             self.timing.has_timed_out = true;
@@ -102,15 +104,15 @@ impl Job {
         }
     }
 
-    /// Fails the health gate because the agent is stopping.
+    /// Fails the job because the agent is stopping before the job's service has become healthy.
     pub(super) fn stop_awaiting_health(&mut self, context: &mut JobContext<'_>) {
         let reason = "the agent stopped before the service was healthy".to_owned();
         self.give_up(UNHEALTHY, NodeStatus::Unhealthy, reason, context);
         self.continue_output(context);
     }
 
-    /// Returns the service that the health gate is waiting for, together with a start time. Only check results from
-    /// after that time count.
+    /// Returns the name of the service that must become healthy, and a cutoff time. Health check results from before
+    /// the cutoff do not count. Returns `None` if the job is not waiting for a service.
     pub(in crate::services::exec) fn awaited_service(&self) -> Option<(&str, Instant)> {
         let since = match self.process {
             ProcessState::CheckingService => Instant::ZERO,

@@ -53,8 +53,8 @@ pub enum Command {
     /// Applies a page of changes from the primary datacenter. The page is ignored unless it starts at the replica's
     /// current cursor.
     Replicate(Box<Page>),
-    /// Turns the replicated ACL tables into ordinary tables. Any other command except `Replicate` also does this if it
-    /// changes a replicated record.
+    /// Stops treating the ACL tables as a replica of the primary datacenter. This also happens implicitly when a
+    /// command other than `Replicate` changes a replicated record.
     Detach,
     /// Changes the auth methods, binding rules or local tokens of this datacenter.
     Auth {

@@ -162,7 +162,8 @@ impl Tokens {
         policies.chain(roles).chain(tokens.filter(|token| !token.is_stored_locally()).map(Record::Token))
     }
 
-    /// Returns the page that begins at the cursor `start`. `from` is the cursor in the replica's request.
+    /// Builds a page of ACL changes, beginning at `start`. `start` is either `from`, the cursor that the replica
+    /// requested, or the beginning of a full copy.
     fn page(&self, from: &Cursor, start: Cursor, newest: Index) -> Page {
         let (mut builder, mut to) = (Builder::default(), start);
         let deleted = self.tombstones.since(to.deleted).filter_map(|(index, key)| Some((index, record_of(key)?)));

@@ -60,8 +60,11 @@ impl Origins {
 }
 
 impl Tokens {
-    /// Returns the secrets of the tokens that an auth method has issued, as at most two sets. A replica omits global
-    /// tokens. Those were issued in the primary datacenter, by a different method with the same name.
+    /// Returns the secrets of the tokens that an auth method has issued, as one set of local tokens and one of global
+    /// tokens. Empty sets are omitted.
+    ///
+    /// A replica returns only local tokens. Its global tokens were issued by the primary datacenter's auth method,
+    /// which only shares the name.
     pub(super) fn issued_by(&self, method: &str) -> impl Iterator<Item = &OrdSet<String>> {
         let of = |is_local| self.origins.by_method.get(&(method.to_owned(), is_local));
         of(true).into_iter().chain(of(false).filter(|_| self.replica.is_none()))

@@ -30,7 +30,8 @@ pub enum AuthCommand {
     Login(VerifiedLogin),
     /// Creates a token that only this datacenter stores.
     CreateLocalToken(TokenSpec),
-    /// Deletes a batch of expired local tokens, earliest first. The stamp's time determines which tokens have expired.
+    /// Deletes a batch of expired local tokens, earliest first. Expiry is judged by the leader's wall-clock time in the
+    /// command's `Stamp`.
     ExpireLocalTokens,
 }
 

@@ -125,7 +125,7 @@ impl Methods {
         self.rules.remove(&id).is_some()
     }
 
-    /// Adds a method from an image. Methods must be sorted by name.
+    /// Loads an auth method from a snapshot. Methods must be loaded in name order.
     pub(in crate::state::store) fn load_method(&mut self, method: AuthMethod) -> Result<(), &'static str> {
         if self.methods.get_max().is_some_and(|(last, _)| *last >= method.name) {
             return Err("auth methods are out of order");
@@ -135,7 +135,7 @@ impl Methods {
         Ok(())
     }
 
-    /// Adds a rule from an image. Rules must be loaded after the methods, in ID order.
+    /// Loads a binding rule from a snapshot. Rules must be loaded after the auth methods, in ID order.
     pub(in crate::state::store) fn load_rule(&mut self, rule: BindingRule) -> Result<(), &'static str> {
         if self.rules.get_max().map_or(Uuid::nil(), |(last, _)| *last) >= rule.id {
             return Err("binding rules are out of order");
@@ -155,8 +155,8 @@ impl Methods {
 }
 
 impl Tokens {
-    /// Loads `changed` from an image. This is the index of the last change to any method or rule. The methods and rules
-    /// themselves are loaded afterwards.
+    /// Restores `changed`, the index of the last change to any auth method or binding rule, from a snapshot. The
+    /// methods and rules themselves are loaded afterwards.
     pub(in crate::state::store) fn load_auth_totals(&mut self, changed: Index) -> Result<(), &'static str> {
         if changed == Index(0) || changed > self.changed {
             return Err("the auth method table has an invalid modify index");

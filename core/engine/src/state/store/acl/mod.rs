@@ -200,8 +200,10 @@ impl Tokens {
         existed
     }
 
-    /// Returns [`Store::reset_index`]. Only a management token can create or delete tokens. If a token was ever created
-    /// or has a tombstone, a management token must therefore have existed.
+    /// Returns [`Store::reset_index`], which is 0 if access control was never bootstrapped.
+    ///
+    /// If no reset index is stored, it is inferred from the tokens and their tombstones. Creating or deleting a token
+    /// requires a management token, so either action proves that a bootstrap took place.
     fn bootstrapped_at(&self) -> Index {
         if self.reset_index > Index(0) {
             return self.reset_index;
@@ -214,12 +216,13 @@ impl Tokens {
         made.map(|token| token.create_index).or(self.tombstones.newest()).unwrap_or(self.tombstones.floor())
     }
 
-    /// Returns the tables after a restore at `index`. The restore counts as a change to every token. `before` is the
-    /// state before the restore.
+    /// Returns the ACL tables that result from restoring a snapshot at `index`. `self` holds the snapshot's tables, and
+    /// `before` holds the tables being replaced. The restore counts as a change to every token.
     ///
-    /// If the cluster was already bootstrapped, restoring an image without tokens does not allow a new bootstrap. If
-    /// the tables are a replica, the replicated records stay unchanged, because only the primary decides which tokens
-    /// exist. The restore then replaces only the datacenter's local records.
+    /// A bootstrapped cluster stays bootstrapped, even if the snapshot has no tokens.
+    ///
+    /// On a replica, the restore replaces only the datacenter's local records. The replicated records stay unchanged,
+    /// because only the primary decides which tokens exist.
     pub(super) fn restored(self, index: Index, before: &Self, active_protocol: Protocol) -> Self {
         if before.replica.is_some() {
             return before.clone().with_own_records_of(&self, index);
@@ -232,8 +235,9 @@ impl Tokens {
         Self { tombstones: Tombstones::default(), changed: index, reset_index, replica: None, ..self }
     }
 
-    /// Marks access control as bootstrapped after a restore at `index`. The restore may have removed tokens, and
-    /// versions before [`Protocol::V9`] do not record such a removal.
+    /// Marks access control as bootstrapped during a protocol upgrade, if a snapshot was restored earlier at `index`.
+    /// That restore may have removed the tokens that prove a bootstrap, and versions before [`Protocol::V9`] keep no
+    /// other record of it.
     pub(super) fn assume_bootstrapped(&mut self, index: Index) {
         if self.bootstrapped_at() == Index(0) && self.rows.contains_key(ANONYMOUS) {
             self.reset_index = index;
@@ -247,7 +251,7 @@ impl Tokens {
         self.tombstones.insert(key, index);
     }
 
-    /// Adds the tombstone of a policy or role from an image.
+    /// Loads the tombstone of a deleted policy or role from a snapshot.
     pub(super) fn load_record_tombstone(&mut self, key: &[u8], index: Index) -> Result<(), &'static str> {
         let record = feed::record_of(key).filter(|record| !matches!(record, RecordKey::Token(_)));
         let record = record.ok_or("a tombstone does not refer to a policy or role")?;
@@ -258,12 +262,12 @@ impl Tokens {
         Ok(())
     }
 
-    /// Creates an empty table with the indexes from an image's header. The rows are loaded afterwards.
+    /// Creates an empty table with the indexes from a snapshot's header. The rows are loaded afterwards.
     pub(super) fn with_totals(changed: Index, floor: Index) -> Self {
         Self { tombstones: Tombstones::above(floor), changed, ..Self::default() }
     }
 
-    /// Adds a token from an image. Tokens must be loaded in ID order.
+    /// Loads a token from a snapshot. Tokens must be loaded in ID order.
     pub(super) fn load(&mut self, token: Token) -> Result<(), &'static str> {
         if self.rows.get_max().is_some_and(|(last, _)| *last >= token.id) {
             return Err("tokens are out of order");
@@ -276,7 +280,8 @@ impl Tokens {
         Ok(())
     }
 
-    /// Loads the two indexes that [`Protocol::V9`] added to images.
+    /// Loads two indexes from a snapshot: the bootstrap reset index, and the index of the last policy or role change.
+    /// Snapshots contain them since [`Protocol::V9`].
     pub(super) fn load_totals(&mut self, reset_index: Index, policies_changed: Index) -> Result<(), &'static str> {
         if reset_index.max(policies_changed) > self.changed {
             return Err("the ACL state has an invalid modify index");
@@ -285,7 +290,7 @@ impl Tokens {
         Ok(())
     }
 
-    /// Adds a tombstone from an image. All tokens must be loaded first.
+    /// Loads the tombstone of a deleted token from a snapshot. All tokens must be loaded first.
     pub(super) fn load_tombstone(&mut self, id: &str, index: Index) -> Result<(), &'static str> {
         if self.rows.contains_key(id) {
             return Err("a token exists and also has a tombstone");
@@ -365,8 +370,8 @@ impl Store {
         self.unparsable_tokens()
     }
 
-    /// Returns the index of the last change to any token, and the tokens that have rules for unknown resources. Such
-    /// rules are ignored.
+    /// Returns the tokens that have rules for unknown resources. Such rules are ignored. Also returns the index of the
+    /// last ACL change.
     pub(crate) fn misunderstood_tokens(&self) -> (Index, impl Iterator<Item = &Token>) {
         (self.tokens.changed(), self.tokens.misunderstood.values().map(Arc::as_ref))
     }

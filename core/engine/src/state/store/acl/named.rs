@@ -253,8 +253,8 @@ impl<T: Named> Table<T> {
         true
     }
 
-    /// Adds a record from an image. `changed` is the index of the image's last ACL change. Records must be loaded in ID
-    /// order.
+    /// Loads a policy or role from a snapshot. `changed` is the index of the snapshot's last ACL change. Records must
+    /// be loaded in ID order.
     pub(in crate::state::store) fn load(&mut self, mut record: T, changed: Index) -> Result<(), &'static str> {
         let (&mut id, &mut created, &mut modified) = record.stamps();
         if self.rows.get_max().map_or(id.is_nil(), |(last, _)| *last >= id) {

@@ -129,9 +129,10 @@ impl Store {
             || self.token_changed(id, mark) && !self.token(id).is_some_and(is_first_copy)
     }
 
-    /// Returns whether the replica's copy of a token is at least as recent as the copy in a response from the primary.
-    /// `index` is the index that the primary reported in that response. `mark` is the state of the replica when the
-    /// request was sent.
+    /// Compares two copies of a token: the replica's, and one fetched from the primary datacenter. Returns whether the
+    /// replica's copy is at least as recent.
+    ///
+    /// `index` comes from the primary's response. `mark` is the replica's state when the request was sent.
     pub(crate) fn replica_supersedes(&self, id: &str, mark: ReplicaMark, index: Index) -> bool {
         let (is_missing, replicated) = (self.token(id).is_none(), self.replicated_index());
         if is_missing && self.token_changed(id, mark) {

@@ -146,12 +146,11 @@ impl Tokens {
         self.rows.values().filter(|row| !row.token.is_stored_locally()).map(resolve).collect()
     }
 
-    /// Returns an equivalent token that has no links to policies or roles. Servers send this form to other agents, and
-    /// Consul 0.7 endpoints return it.
+    /// Returns an equivalent token with the rules of its policies and roles inlined. Servers send this form to other
+    /// agents, and Consul 0.7 endpoints return it.
     ///
-    /// Agents older than protocol 9 ignore the token's details. They use `kind` and `rules`, no matter which datacenter
-    /// they are in. These two fields therefore grant a permission only if the token has that permission in all
-    /// datacenters.
+    /// Agents older than protocol 9 read only `kind` and `rules`, so they cannot limit a rule to certain datacenters.
+    /// These two fields therefore grant only the permissions that the token has in every datacenter.
     pub(super) fn resolved(&self, row: &TokenRow) -> Arc<Token> {
         let stands_alone = |details: &TokenDetails| details.grants == Grants::default() && details.local_to.is_none();
         let Some(details) = row.token.details.as_deref().filter(|details| !stands_alone(details)) else {

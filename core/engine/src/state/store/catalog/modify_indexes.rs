@@ -75,7 +75,7 @@ impl ModifyIndexes {
         self.vacant.len()
     }
 
-    /// Returns the last topic in sort order. Only topics that have a modify index are considered.
+    /// Returns the last topic, in sort order, that has a modify index.
     pub(super) fn last(&self) -> Option<&CatalogTopic> {
         self.by_subject.get_max().map(|(topic, _)| topic)
     }

@@ -256,7 +256,8 @@ fn add_service_topics(node: &Name, name: &Name, topics: &mut Topics) {
     ]);
 }
 
-/// Adds the topics of a node's services, because the results for those services include the node's fields.
+/// Adds the `Service` and `Health` topics of each service on a node. A change to the node affects these topics, because
+/// their query results include the node's fields.
 fn add_node_service_topics(row: &Row, topics: &mut Topics) {
     for service in row.services.values() {
         let name = Name::of(&service.name);
@@ -264,8 +265,8 @@ fn add_node_service_topics(row: &Row, topics: &mut Topics) {
     }
 }
 
-/// Adds the topics for the lists of service names and of checks, because queries can filter those lists by node
-/// metadata.
+/// Adds the topics that list a node's service names and checks. A change to the node affects these topics, because
+/// queries can filter the lists by node metadata.
 fn add_filtered_topics(row: &Row, topics: &mut Topics) {
     if !row.services.is_empty() {
         topics.insert(CatalogTopic::ServiceNames);

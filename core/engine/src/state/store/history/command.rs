@@ -108,8 +108,8 @@ impl store::Command {
         }
     }
 
-    /// Returns whether key history must record the effect of the command. The answer is `true` for every kind of
-    /// command that this function does not list, including new kinds.
+    /// Returns whether the command may change keys, in which case key history must record its effect. Unlisted
+    /// commands, including any that are added later, default to `true`.
     pub(super) fn may_change_keys(&self) -> bool {
         match self {
             Self::History(command) => matches!(**command, Command::Rollback { .. } | Command::Purge { .. }),

@@ -39,8 +39,10 @@ impl Change {
 /// The changes to one key, oldest first. The log has no gaps between its oldest change and the present.
 ///
 /// A log with `n` changes describes the versions `0..=n`. Version `i` is the state before change `i`, and version `n`
-/// is the current state. A log without changes either marks a purge or is *idle*. A log is idle if all of its changes
-/// have expired. `base` then keeps the time and author of the current version.
+/// is the current state.
+///
+/// A log has no changes if it was purged, or if all of its changes have expired. In the second case the log is called
+/// *idle*, and `base` keeps the time and author of the current version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::state::store) struct KeyLog {
     pub(in crate::state::store) key: Key,
@@ -67,14 +69,14 @@ impl KeyLog {
         if self.oldest().is_some() { own as u64 + self.changes.bytes() } else { 0 }
     }
 
-    /// Returns the next event to discard. This is the first change, or `base` if there are no changes. Returns `None`
-    /// if the log has no event, in which case the log is removed.
+    /// Returns the next event to discard: the first change, or `base` if there are no changes. Returns `None` if the
+    /// log has neither. The caller removes such a log.
     pub(super) fn oldest(&self) -> Option<&Event> {
         self.changes.get(0).map(|change| &change.event).or(self.base.as_ref())
     }
 
-    /// Returns whether the age limit applies to the [oldest](Self::oldest) event. The limit applies unless the log is
-    /// idle.
+    /// Returns whether the age limit applies to the [oldest](Self::oldest) event. The limit does not apply to an idle
+    /// log, which is a log whose changes have all expired.
     pub(super) fn can_expire(&self) -> bool {
         self.is_purged || !self.changes.is_empty()
     }
@@ -98,8 +100,8 @@ impl KeyLog {
         self.changes.push(change);
     }
 
-    /// Discards the [oldest](Self::oldest) event. If that event was the only remaining change, `may_idle` decides
-    /// whether the log becomes idle (`true`) or empty (`false`).
+    /// Discards the [oldest](Self::oldest) event. A discarded change becomes the new `base`. However, the last
+    /// remaining change becomes the `base` only if `may_idle` is set. Otherwise the log ends up empty.
     pub(super) fn discard_oldest(&mut self, may_idle: bool) {
         let event = self.changes.get(0).map(|change| change.event);
         self.changes.remove_first();
@@ -144,8 +146,8 @@ impl KeyLog {
         }
     }
 
-    /// Returns the index at which a version was written. Returns `None` for version 0 if the key did not exist in that
-    /// version and no deletion is known.
+    /// Returns the index at which version `number` was written. Only version 0 can have no index. This happens if the
+    /// key is absent in that version, and the log has no record of its deletion.
     pub(super) fn index_of(&self, table: &Table, number: usize) -> Option<Index> {
         let known = self.event_of(number).map(|event| event.index);
         known.or_else(|| self.entry_of(table, number).map(|entry| entry.modify_index))

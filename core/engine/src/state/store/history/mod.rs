@@ -118,9 +118,11 @@ impl History {
         }
     }
 
-    /// Returns the history after a restore at the index `at`. `self` was loaded from an image with the index
-    /// `image_index`. `former` is the history from before the restore. If the image has no history, the prefixes of
-    /// `former` stay enabled. Otherwise, restoring an older archive would silently stop the recording of changes.
+    /// Adjusts the history from a snapshot for a restore at the index `at`. `image_index` is the snapshot's index, and
+    /// `former` is the history that the restore replaces.
+    ///
+    /// If the snapshot has no history, the prefixes of `former` stay enabled. Without this rule, restoring an older
+    /// archive would silently stop the recording of changes.
     pub(super) fn restored(mut self, image_index: Index, at: Index, former: &Self) -> Self {
         if !self.is_on() {
             let restarted = former.prefixes().iter().map(|old| Tracked::new(old.prefix.clone(), old.settings, at));
@@ -145,7 +147,8 @@ impl History {
         Ok(())
     }
 
-    /// Returns the tracked prefix that contains `key`, for loading a row of an image.
+    /// Returns the history-enabled prefix that contains `key`, so that a snapshot row can be loaded into it. Fails if
+    /// there is no such prefix.
     pub(super) fn for_row(&mut self, key: &[u8]) -> Result<&mut Tracked, &'static str> {
         let position = self.0.position(key).ok_or("a key has history but is not under any history-enabled prefix")?;
         Ok(&mut self.0.get_mut()[position])
@@ -164,7 +167,8 @@ impl Store {
         self.history.0.is_deferred()
     }
 
-    /// Returns a checkpoint of history that a background task should build.
+    /// Returns a new checkpoint of key history for a background task to build, if there is one. Building a checkpoint
+    /// applies deferred changes in advance, so that reads need not replay them.
     pub(crate) fn take_history_checkpoint(&mut self) -> Option<Checkpoint> {
         self.history.0.take_checkpoint()
     }

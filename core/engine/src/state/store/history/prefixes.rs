@@ -43,7 +43,7 @@ struct Deferred {
     /// A lower bound for the wall-clock time at which the next change expires.
     next_expiry: Option<Duration>,
     checkpoint: Checkpoint,
-    /// Whether the checkpoint is new, which means that [`Prefixes::take_checkpoint`] has not returned it yet.
+    /// Whether [`Prefixes::take_checkpoint`] has yet to return this checkpoint.
     is_new: bool,
     changes: Changes,
 }
@@ -98,7 +98,7 @@ struct Changes {
 struct Link(Option<Arc<Recorded>>);
 
 struct Recorded {
-    /// The position of the key's prefix.
+    /// The position of the key's prefix in the list of history-enabled prefixes.
     position: usize,
     key: TreeKey,
     change: Change,
@@ -170,8 +170,8 @@ impl Prefixes {
     }
 
     /// Returns the earliest wall-clock time at which a change may expire. The time is exact after
-    /// [`get_mut`](Self::get_mut). After [`record`](Self::record), the time may be too early, because a limit may have
-    /// discarded the oldest change.
+    /// [`get_mut`](Self::get_mut). After [`record`](Self::record) it is only a lower bound, because the version or size
+    /// limit may have discarded the oldest change already.
     pub(super) fn next_expiry(&self) -> Option<Duration> {
         match &self.deferred {
             Some(deferred) => deferred.next_expiry,

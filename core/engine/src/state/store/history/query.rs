@@ -30,8 +30,8 @@ impl Store {
         self.history.prefixes().iter().map(Tracked::summary)
     }
 
-    /// Returns whether a history read of `scope` would scan about `count` keys or more. Existing keys and keys with
-    /// earlier versions are counted separately.
+    /// Returns whether a history read of `scope` is large: the scope has about `count` or more existing keys, or about
+    /// `count` or more keys with earlier versions.
     pub(crate) fn has_history_rows(&self, scope: &Scope, count: usize) -> bool {
         let Ok(tracked) = self.history.containing(scope) else { return false };
         self.has_rows(scope.name(), count) || tracked.logs_in(scope, None).nth(count).is_some()
@@ -56,19 +56,20 @@ impl<'a> Selection<'a> {
         self.tracked.logs_in(self.scope, after).filter(move |log| (self.is_visible)(&log.key))
     }
 
-    /// Returns an empty log as a placeholder if the scope is a single key that has no log.
+    /// Returns an empty placeholder log for a single key without recorded history. Returns `None` if the key has a log,
+    /// or if the scope is a prefix.
     fn missing_log(self) -> Option<KeyLog> {
         let Scope::Key(key) = self.scope else { return None };
         self.tracked.log(key).is_none().then(|| KeyLog::new(key.clone()))
     }
 
-    /// Returns the floor of the selected keys. History retains every change to these keys after this index.
+    /// Returns the *floor*: the index after which history still has every change to the selected keys.
     fn floor(self) -> Index {
         self.logs(None).map(KeyLog::floor).fold(self.tracked.since, Index::max)
     }
 
-    /// Returns the index of the key's oldest version, if the scope is a single key. This index may be lower than the
-    /// floor.
+    /// Returns the index of the selected key's oldest version, or `None` if the scope is a prefix. The index may be
+    /// lower than `floor()`.
     fn oldest_version(self) -> Option<Index> {
         let Scope::Key(key) = self.scope else { return None };
         let missing = self.missing_log();

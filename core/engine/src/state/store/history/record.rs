@@ -11,8 +11,8 @@ use crate::state::store::kv::{self, Table};
 use crate::state::store::rows::{OwnedRow, Row};
 use crate::state::store::{Applied, Command, Store, StoreChange, expiry};
 
-/// The maximum number of keys per prefix that are recorded for one command. Recording blocks other writes. If a command
-/// changes more keys, the prefix's history is therefore restarted instead.
+/// The maximum number of changed keys that one command can record under one prefix. The limit exists because recording
+/// blocks other writes. If a command changes more keys, the prefix's history is discarded and starts again.
 pub(super) const MAX_RECORDED_KEYS: usize = 100_000;
 
 impl Store {
@@ -34,8 +34,8 @@ impl Store {
         }
     }
 
-    /// Applies and records a command that changes at most one key. This fast path does not clone the table. With a
-    /// clone, each write would have to copy a path of the tree.
+    /// Applies and records a command that changes at most one key. This fast path avoids cloning the key-value table,
+    /// because a clone would force each write to copy a path of the tree.
     fn record_one(&mut self, event: Event, key: &Key, command: Command) -> Applied {
         let Some(position) = self.history.0.position(key) else { return self.execute(event.index, command) };
         let previous = self.kv.entry(key).map(OwnedRow::from);
@@ -83,8 +83,8 @@ fn only_key(command: &Command) -> Option<&Key> {
 /// Finds the keys under `prefix` that the log entry at `index` has changed. Returns each key with its previous row, or
 /// `None` if more than [`MAX_RECORDED_KEYS`] keys changed.
 ///
-/// `touched` can differ between servers, because a large change is reported either as a tree or as single keys.
-/// `touched` therefore only narrows the search. The result comes from comparing the two tables.
+/// The result comes from comparing the tables `before` and `after`. `touched` only narrows the search, because it can
+/// differ between servers: one server may report a large change as a tree, and another as single keys.
 fn changed_keys<'a>(
     prefix: &'a [u8],
     [before, after]: [&'a Table; 2],

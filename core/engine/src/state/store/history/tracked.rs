@@ -17,15 +17,16 @@ use crate::time::Duration;
 /// The maximum number of restores that the history of a prefix can span.
 const MAX_GAPS: usize = 64;
 
-/// A range of indexes that history cannot cover because of a restore. The range lies strictly between the image's index
-/// and the index of the restore.
+/// The indexes that a restore skipped, for which there is no history. They lie strictly between the index of the
+/// restored snapshot (`after`) and the index of the restore itself (`before`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::state::store) struct Gap {
     pub(in crate::state::store) after: Index,
     pub(in crate::state::store) before: Index,
 }
 
-/// A log's position in the eviction order. Idle logs come first, because they hold no earlier version.
+/// The position of a key's log in the eviction order. Idle logs, whose changes have all expired, are evicted first
+/// because they hold no earlier version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct EvictionRank {
     can_expire: bool,
@@ -40,12 +41,13 @@ impl EvictionRank {
     }
 }
 
-/// A prefix with history. Invariants:
+/// The history of one prefix, with one log of changes per key. Invariants:
 ///
-/// - A key's log contains every change to the key after both `since` and the log's floor.
+/// - A key's log contains every change that is newer than both `since` and the log's floor (its last discarded change
+///   or purge).
 /// - `order` has one item for each log.
-/// - The base of an idle log is not after `since`.
-/// - `bytes` is the sum of the sizes of the logs.
+/// - If all changes of a log have expired, the index of its `base` event is at most `since`.
+/// - `bytes` is the total size of the logs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::state::store) struct Tracked {
     pub(in crate::state::store) prefix: Key,
@@ -115,8 +117,9 @@ impl Tracked {
         }
     }
 
-    /// Records changes in key order, which visits each log once and the tree of logs from left to right. Returns `None`
-    /// if the prefix exceeds its size limit after any of the changes, because the order of the changes then matters.
+    /// Records changes sorted by key instead of by time, so that each log is visited once and in tree order. Returns
+    /// `None` if any change would push the prefix over its size limit, because the result then depends on the order of
+    /// the changes.
     fn record_by_key(mut self, changes: &[(&TreeKey, &Change)]) -> Option<Self> {
         let (versions, mut bytes) = (self.settings.max_versions, self.bytes);
         let mut by_key: Vec<_> =
@@ -244,13 +247,15 @@ impl Tracked {
         }
     }
 
-    /// Returns whether `since` and the gaps are consistent with `visible`, which is the image's visible index.
+    /// Validates a prefix from a snapshot. Returns `true` if there are at most `MAX_GAPS` gaps, they are in order, and
+    /// neither they nor `since` exceed the snapshot's index `visible`.
     pub(super) fn has_valid_indexes(&self, visible: Index) -> bool {
         let bounds = self.gaps.iter().flat_map(|gap| [gap.after, gap.before]);
         self.since <= visible && self.gaps.len() <= MAX_GAPS && bounds.chain([visible]).is_sorted()
     }
 
-    /// Adds the base of a log from an image.
+    /// Restores the base event of a key's history from a snapshot. The base event is the last discarded change or
+    /// purge.
     pub(in crate::state::store) fn load_base(&mut self, key: &[u8], base: Event, is_purged: bool) {
         self.update(key, |log| (log.base, log.is_purged) = (Some(base), is_purged));
     }
@@ -267,8 +272,8 @@ impl Tracked {
         Ok(())
     }
 
-    /// Returns whether the loaded logs are complete. A log without changes is valid only if it marks a purge, or if it
-    /// is so old that its changes have expired.
+    /// Returns whether the key logs that were loaded from a snapshot are complete. A log may be empty only if it was
+    /// purged, or if its changes have expired.
     pub(in crate::state::store) fn is_complete(&self) -> bool {
         self.order.iter().take_while(|(place, _)| !place.can_expire).all(|(place, _)| place.index <= self.since)
     }

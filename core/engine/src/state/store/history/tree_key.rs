@@ -32,8 +32,8 @@ impl TreeKey {
         Self::Inline(InlineKey { length: key.len() as u8, bytes })
     }
 
-    /// Returns the eight bytes at `offset` as a number, padded with zeros. Among keys that are equal before `offset`,
-    /// a smaller number means a smaller key. Numbers are much faster to sort than keys.
+    /// Returns the eight bytes at `offset` as a number, padded with zeros. The number serves as a fast sort key: if two
+    /// keys share their first `offset` bytes, the key with the smaller number sorts first.
     pub(super) fn word_at(&self, offset: usize) -> u64 {
         let mut word = [0; 8];
         word.iter_mut().zip(self.iter().skip(offset)).for_each(|(to, from)| *to = *from);

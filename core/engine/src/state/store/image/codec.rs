@@ -116,9 +116,11 @@ macro_rules! numbers {
 
 numbers!(u8, u32, u64, i64, f64);
 
-/// Implements [`Field`] for structs by encoding their fields in the given order. A version label marks the fields that
-/// were added in that protocol version. These fields get their default value when an older image is decoded. A field
-/// after `|` is stored in a separate row.
+/// Implements [`Field`] for structs by encoding their fields in the given order.
+///
+/// - Fields after a label such as `; V9:` were added in that protocol version. They get their default value when an
+///   older image is decoded.
+/// - A field after `|` is not encoded here, because it is stored in a separate row.
 macro_rules! structs {
     ($($type:ty { $($field:tt),+ $(; $version:ident: $($later:ident),+)* $(| $apart:ident)? })+) => {$(
         impl<'a> Field<'a> for $type {

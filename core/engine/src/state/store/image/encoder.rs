@@ -18,7 +18,8 @@ use crate::state::store::catalog::{CatalogTopic, Name};
 use crate::state::store::expiry::{Clock, Expiry};
 use crate::state::store::kv::Sweeping;
 
-/// The number of rows to sweep before encoding each chunk. Sweeping writes pending changes to the rows.
+/// The number of rows to sweep before encoding each chunk. Sweeping updates the rows that a large change, such as a
+/// tree deletion, has not reached yet.
 const SWEPT_ROWS: usize = 4096;
 
 /// An encoder that produces a store's image in chunks. Cloning is O(1), and a clone continues from the same chunk. A
@@ -259,8 +260,8 @@ fn catalog_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     }
 }
 
-/// Adds rows to `piece` until the chunk is full, and returns the next position. This function covers the remaining
-/// session rows, prepared queries and tokens.
+/// Adds rows to `piece` until the chunk is full, and returns the next position. This function covers the change indexes
+/// of sessions, lock delays, prepared queries and tokens.
 fn other_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     let Store { sessions, queries, tokens, .. } = store;
     match next {
@@ -431,9 +432,9 @@ impl Piece {
         self.rows += 1;
     }
 
-    /// Adds `rows` until the chunk is full, and returns the next position. `after` is the key that precedes the rows.
-    /// If all rows fit, the next position is `then`. Otherwise `more` computes the position from the last key that was
-    /// added.
+    /// Adds `rows` until the chunk is full, and returns the position at which encoding continues. That position is
+    /// `then` if all rows fit. Otherwise it is `more(key)`, where `key` is the last key added, or `after` if no row
+    /// fit.
     fn fill<'a, K: Clone, B: Borrow<K>>(
         &mut self,
         rows: impl Iterator<Item = (B, Row<'a>)>,

@@ -18,7 +18,8 @@ pub(super) fn prefix_rows<'a>(store: &'a Store, after: Option<&'a Key>) -> impl 
     })
 }
 
-/// Returns the base row of each key log, starting after the key `after`. Each row is paired with the log's key.
+/// Returns one row for each key whose history has a base event, which is the last discarded change or purge. Starts
+/// after the key `after`, and pairs each row with its key.
 pub(super) fn base_rows<'a>(store: &'a Store, after: Option<&'a Key>) -> impl Iterator<Item = (&'a Key, Row<'a>)> {
     logs_from(store, after.map_or(Bound::Unbounded, |key| Bound::Excluded(&key[..]))).filter_map(|log| {
         Some((&log.key, Row::HistoryBase { key: &log.key, event: log.base?, is_purged: log.is_purged }))

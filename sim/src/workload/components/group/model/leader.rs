@@ -233,7 +233,8 @@ impl Model {
         }
     }
 
-    /// Stops tracking the removed servers that know of their removal, are silent or need a snapshot.
+    /// Stops replicating to a removed server once that server has received its removal, has stopped replying, or needs
+    /// a snapshot.
     fn drop_removed(&mut self) {
         let Some(removal) = self.settled_membership() else { return };
         let is_removed = |id: &PeerId| !self.members().servers.contains_key(id);
@@ -333,8 +334,10 @@ impl Model {
         self.send(peer, Kind::Piece(piece));
     }
 
-    /// Drops the entries up to `limit` while more than `bytes` remain. Keeps the entries that a follower needs, if they
-    /// fit into `kept` plus the size of the largest snapshot in transfer.
+    /// Drops the oldest entries until the log fits in `bytes`, but drops none after the index `limit`.
+    ///
+    /// Entries that a follower still needs have a separate budget: `kept` bytes plus the size of the largest snapshot
+    /// in transfer.
     fn evict(&mut self, limit: Index, bytes: usize, kept: usize) {
         let needed = self.responsive().map(|(_, flow)| flow.needs_from()).min().unwrap_or(Index(u64::MAX));
         let kept = kept + self.lead.flows.values().map(|flow| flow.snapshot_bytes).max().unwrap_or(0);

@@ -60,7 +60,8 @@ impl Mark {
         (self.pending.is_none() && self.wanted != self.on_disk).then_some(self.not_before)
     }
 
-    /// Returns the bytes of the update to start now, and whether they overwrite the old mark in place.
+    /// Starts an update of the log mark if one is due. Returns the encoded mark, and whether it overwrites the old mark
+    /// in place.
     fn poll(&mut self, now: Instant) -> Option<(Bytes, bool)> {
         self.due().filter(|due| *due <= now)?;
         let bytes = state_file::seal(&self.wanted?);
@@ -79,7 +80,7 @@ struct Trial<'a> {
     writer: wal::Writer,
     snapshots: Snapshots,
     mark: Mark,
-    /// The entries that the agent has and has not applied.
+    /// The entries that the agent has received but not yet applied.
     unapplied: VecDeque<Entry>,
     applied: SnapshotMeta,
     /// The base and the entries of the write that the current step must make.
@@ -197,7 +198,8 @@ impl Trial<'_> {
         })
     }
 
-    /// Sends entries, of which the agent must accept those that fit on its disk, and any no-op entries among them.
+    /// Generates an append message from the leader. The agent must accept the entries in order, until one does not fit
+    /// on its disk. A no-op entry always counts as fitting.
     fn append(&mut self) -> Input {
         let (prev, mut entries, mut accepted, mut claimed) = (self.last(), Vec::new(), Vec::new(), 0);
         for index in prev.index.0 + 1..=prev.index.0 + self.rng.between(1, 4) {

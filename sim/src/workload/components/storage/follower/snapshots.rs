@@ -18,7 +18,7 @@ use super::super::directory::snapshot_name;
 const OWN: &str = "raft/snapshot.new";
 const RECEIVED: &str = "raft/snapshot.received";
 
-/// The time without snapshots after a full disk or an invalid snapshot.
+/// How long the follower suspends snapshot work after a full disk or an invalid snapshot.
 const PAUSE: Duration = Duration::from_secs(5);
 
 /// Returns the chunks of a snapshot of an empty store.
@@ -28,7 +28,8 @@ pub(super) fn encode(meta: &SnapshotMeta) -> Vec<Bytes> {
     Encoder::new(meta, store, 4096).collect()
 }
 
-/// The purpose of a file task. The tasks of a transfer hold the number of the attempt to receive it.
+/// The purpose of a file task. In the tasks that store a snapshot from the leader, `attempt` identifies the attempt to
+/// receive that snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Task {
     OwnChunk,
@@ -40,7 +41,7 @@ pub(super) enum Task {
     Other,
 }
 
-/// A result of a step that the leader, the operator or the driver sees.
+/// An observable effect of a step, such as a reply to the leader, a notice to the operator or a request to the driver.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Sign {
     Taken(Position, u64),
@@ -96,7 +97,8 @@ impl Incoming {
 pub(super) struct Snapshots {
     /// The sizes of the entries that have been applied since the last snapshot.
     pub(super) growth: Vec<u64>,
-    /// The position and size of the snapshot that is being written, and the growth that it covers.
+    /// The follower's own snapshot while it is being written: its position, its size, and the entry sizes that it took
+    /// over from `growth`.
     own: Option<(Position, u64, Vec<u64>)>,
     own_tasks: usize,
     incoming: Option<Incoming>,
@@ -235,7 +237,8 @@ impl Snapshots {
         None
     }
 
-    /// Adds a snapshot, and keeps the newest `count` snapshots and the log that follows the oldest of them.
+    /// Adds a snapshot, and deletes all but the newest `count` snapshots. Also discards the log segments that the
+    /// oldest remaining snapshot covers.
     fn keep(&mut self, position: Position, size: u64, count: usize, writer: &mut Writer) {
         self.on_disk.insert(position, size);
         let oldest = self.on_disk.keys().nth_back(count - 1).copied().unwrap_or_default();

@@ -16,7 +16,8 @@ fn services_are_looked_up_in_the_catalog() {
     );
 }
 
-/// The token may not read the matching service on node `b`, and that node acknowledges the job late.
+/// Checks that the coordinator waits for a node that ACLs hide from the service lookup. The token cannot read the
+/// service on node `b`, and `b` acknowledges the job late.
 #[test]
 fn list_by_service_is_uncertain_under_access_control() {
     let late = [(900, Action::Acknowledge), (950, Action::Exit(3))];
